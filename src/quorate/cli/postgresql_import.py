@@ -16,7 +16,7 @@ from quorate.cli.postgresql_access import (
     print_settings,
     superuser_session,
 )
-from quorate.cli.postgresql_live_import import LiveOptions, import_live
+from quorate.cli.postgresql_live_import import LiveOptions, ask_infos, import_live, least_free_bytes
 from quorate.cli.postgresql_move import newest_clients
 from quorate.kernel.errors import Refused, UsageError
 from quorate.postgresql.imports.clients import Clients, Place, choose_clients, installed_clients
@@ -25,7 +25,7 @@ from quorate.postgresql.imports.source import Facts, read_facts, source_at
 from quorate.postgresql.imports.staging import Staging
 from quorate.postgresql.moves.functions import of_functions
 from quorate.postgresql.moves.link import Link
-from quorate.postgresql.moves.obstacles import SOURCE_VERSION_MIN, remedies_of
+from quorate.postgresql.moves.obstacles import SOURCE_VERSION_MIN, of_room, remedies_of
 from quorate.postgresql.moves.record import Scope
 from quorate.postgresql.moves.samples import rehearse
 from quorate.postgresql.moves.table_locks import PAUSE_S_MAX
@@ -94,7 +94,8 @@ def import_(
         may_have_stale_search=stale_search,
     )
     if check and not live:
-        _check(source, importer, staging)
+        free_bytes = least_free_bytes(info, ask_infos(access))
+        _check(source, importer, staging, size_bytes=facts.size_bytes, free_bytes=free_bytes)
         return
     if not live:
         print_settings(info, name, owner, importer.run(), authority)
@@ -111,13 +112,15 @@ def import_(
     import_live(access, info, source, facts, importer, staging, options)
 
 
-def _check(source: Place, importer: Import, staging: Staging) -> None:
+def _check(source: Place, importer: Import, staging: Staging, *, size_bytes: int, free_bytes: int) -> None:
     """Raise Refused after the obstacles of a plain import."""
     importer.introduce()
     scope = Scope(*importer.exclusions)
     with Link(newest_clients(), source) as link:
-        found = [*of_functions(link, scope)] if link.version >= SOURCE_VERSION_MIN else []
+        has_rehearsed_rows = link.version >= SOURCE_VERSION_MIN
+        found = [*of_functions(link, scope)] if has_rehearsed_rows else []
         found += rehearse(importer, link, staging, scope, found)
+    found += of_room(size_bytes, free_bytes)
     for obstacle in found:
         echo(f"obstacle: {obstacle.text}", err=True)
     importer.report_expected_time()
@@ -125,7 +128,8 @@ def _check(source: Place, importer: Import, staging: Staging) -> None:
         echo(line)
     if found:
         raise Refused("nothing was changed. Remove the obstacles above, and repeat the command")
-    echo("no obstacles", err=True)
+    limit = f" in the schema; its rows and functions were not rehearsed, which needs PostgreSQL {SOURCE_VERSION_MIN}"
+    echo("no obstacles" if has_rehearsed_rows else f"no obstacles{limit}", err=True)
 
 
 def _require_usable_name(name: str) -> None:

@@ -35,8 +35,6 @@ from quorate.postgresql.session import NO_TIMEOUTS, SqlFailed, quoted_text
 # that is 17 GB. A disk that a database fills to 70 % has four times this share free.
 _WAL_SHARE: Final = 0.1
 _WAL_BYTES_MIN: Final = 2 << 30
-# The copy also needs room for its WAL.
-_ROOM_FACTOR: Final = 1.2
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,7 +62,7 @@ def import_live(
     """Begin or continue a move, and print the settings for an application."""
     if facts.version < SOURCE_VERSION_MIN:
         raise Refused(f"--live needs PostgreSQL {SOURCE_VERSION_MIN} or later, and the source runs {facts.version}")
-    infos = {node: parsed_info(status["postgresql"]) for node, status in ask_all(access).items()}
+    infos = ask_infos(access)
     if old := [node for node, of_node in infos.items() if not of_node.watches_moves]:
         raise Refused(f"the nodes {sorted(old)} run a release that cannot watch a move; upgrade them")
     clients = newest_clients()
@@ -89,8 +87,8 @@ def import_live(
         plan=Plan(wal_bytes_max, {} if options.is_one_way else way_back),
         has_wal_limit=bool(options.wal_limit),
         redirects=options.redirects,
-        needed_bytes=round(_ROOM_FACTOR * facts.size_bytes),
-        free_bytes=min(infos[node].free_bytes for node in info.members if node in infos),
+        size_bytes=facts.size_bytes,
+        free_bytes=least_free_bytes(info, infos),
         silent_nodes=tuple(node for node in sorted(info.ports) if node not in infos),
         report=partial(echo, err=True),
         print_sql=echo,
@@ -106,6 +104,16 @@ def import_live(
     print_settings(info, staging.database, staging.owner, password if is_new else "", authority_of(access, info))
     if options.redirects:
         _print_redirect(login, info, staging)
+
+
+def ask_infos(access: Access) -> dict[int, PostgresqlInfo]:
+    """Return what each node that answers says about PostgreSQL."""
+    return {node: parsed_info(status["postgresql"]) for node, status in ask_all(access).items()}
+
+
+def least_free_bytes(info: PostgresqlInfo, infos: dict[int, PostgresqlInfo]) -> int:
+    """Return the room of the fullest member that has answered."""
+    return min(infos[node].free_bytes for node in info.members if node in infos)
 
 
 def _wal_bytes_max(source: Link, text: str, facts: Facts) -> int:

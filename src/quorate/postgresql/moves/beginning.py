@@ -42,7 +42,7 @@ class LiveImport:
         login: that of the source, complete enough for a subscription.
         cluster_title: what the source tells a process that writes to it after the switch.
         has_wal_limit: whether the user has given the plan's limit. Otherwise a move that has begun keeps its own.
-        needed_bytes: the room for the copy.
+        size_bytes: that of the source.
         free_bytes: the least that a member has.
         silent_nodes: those whose release and room are not known.
         print_sql: gets each line of the remedies.
@@ -57,7 +57,7 @@ class LiveImport:
     plan: Plan
     has_wal_limit: bool
     redirects: bool
-    needed_bytes: int
+    size_bytes: int
     free_bytes: int
     silent_nodes: tuple[int, ...]
     report: Report
@@ -170,12 +170,7 @@ class LiveImport:
             functions.of_event_triggers,
         ):
             yield from check(source.link, self.scope)
-        if self.needed_bytes > self.free_bytes:
-            yield Obstacle(
-                f"the copy needs about {size_text(self.needed_bytes)}, "
-                f"and a node has only {size_text(self.free_bytes)} "
-                "free. Enlarge the disks"
-            )
+        yield from obstacles.of_room(self.size_bytes, self.free_bytes)
         if self.silent_nodes:
             yield Obstacle(
                 f"the nodes {[*self.silent_nodes]} do not answer, so they may lack the room for the copy, or run a "

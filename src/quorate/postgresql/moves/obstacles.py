@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from quorate.postgresql.imports.copy import listed
+from quorate.postgresql.imports.copy import listed, size_text
 from quorate.postgresql.moves.connections import keywords_text
 from quorate.postgresql.moves.link import Link
 from quorate.postgresql.moves.record import Scope
@@ -42,6 +42,8 @@ _LOCK_ROOM: Final = """SELECT setting::int, (current_setting('max_connections'):
 FROM pg_settings WHERE name = 'max_locks_per_transaction'"""
 _SUBSCRIPTIONS: Final = f"""SELECT subname FROM pg_subscription WHERE subenabled AND NOT subname ^@ '{OUTWARD}'
   AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"""
+# The copy also needs room for its WAL.
+_ROOM_FACTOR: Final = 1.2
 _PROBE_ROLE: Final = "quorate_probe_"
 _LOGICAL: Final = "On RDS set rds.logical_replication to 1, and on Cloud SQL cloudsql.logical_decoding to on"
 # The tables whose rows need those of some others: partitions, and tables with a foreign key.
@@ -227,6 +229,15 @@ def of_unchecked_rows(source: Link, scope: Scope) -> Iterator[Obstacle]:
             f"the constraints {listed(names)} are NOT VALID, so the copy of an old row could fail. Run "
             "ALTER TABLE … VALIDATE CONSTRAINT for each, or drop it until the move is finished",
             [f"ALTER {kind} {owner.sql} VALIDATE CONSTRAINT {quoted_name(name)}" for name, kind, owner in checks],
+        )
+
+
+def of_room(size_bytes: int, free_bytes: int) -> Iterator[Obstacle]:
+    """Yield one if a source of this size does not fit on the node with the least room."""
+    if (needed_bytes := round(_ROOM_FACTOR * size_bytes)) > free_bytes:
+        yield Obstacle(
+            f"the copy needs about {size_text(needed_bytes)}, and a node has only {size_text(free_bytes)} free. "
+            "Enlarge the disks"
         )
 
 
