@@ -108,7 +108,10 @@ def export(
     encrypt: Encrypt = None,
     backup_key: BackupKey = "",
 ) -> None:
-    """Write all keys to an RDB file for Redis, or as JSON lines (exit status 1: keys were left out)."""
+    """Write your keys to an RDB file for Redis, or as JSON lines (exit status 1: keys were left out).
+
+    This is not a backup. It has no queues, workflows or SQL databases, and an RDB file has no keys of etcd.
+    """
     from quorate.node import transfer
 
     check_paths(file)
