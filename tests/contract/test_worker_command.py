@@ -2,7 +2,9 @@
 
 import contextlib
 import os
+import select
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -154,6 +156,30 @@ def test_a_failed_first_start_ends_the_command_with_its_cause(tmp_path):
     with contextlib.closing(Command(tmp_path, "missing:app")) as command:
         assert "there is no module 'missing'" in command.rest()
         assert command.process.wait(60) == 2
+
+
+@pytest.mark.parametrize(
+    ("target", "has_cluster", "line", "is_ready"),
+    [
+        ("shop:app", True, "runs worker-command", True),
+        ("shop:app", False, "waiting for the cluster", False),
+        ("missing:app", True, "there is no module 'missing'", False),
+    ],
+)
+def test_systemd_hears_of_readiness_only_with_an_app_and_a_cluster(
+    tmp_path, monkeypatch, target, has_cluster, line, is_ready
+):
+    (tmp_path / "shop.py").write_text(SHOP)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd, socket.socket() as closed:
+        systemd.bind(str(tmp_path / "notify"))
+        monkeypatch.setenv("NOTIFY_SOCKET", systemd.getsockname())
+        closed.bind(("127.0.0.1", 0))
+        options = [] if has_cluster else ["--url", f"quorate://127.0.0.1:{closed.getsockname()[1]}"]
+        with contextlib.closing(Command(tmp_path, target, *options)) as command:
+            command.until(line)
+            command.process.terminate()
+            command.rest()
+        assert [systemd.recv(100) for _ in select.select([systemd], [], [], 0)[0]] == [b"READY=1"] * is_ready
 
 
 @pytest.mark.parametrize(
