@@ -29,6 +29,7 @@ FAULTS: Final = {
     "overload": "the outside systems stall while calls continue to arrive",
 }
 INVARIANT: Final = "your invariant and assertions"
+OTHER_SCHEDULES: Final = "all schedules but this one; after a fix, search again without a schedule"
 # The names of the properties are part of the API. A card prints these words instead.
 _PLAIN_CLAIMS: Final = {SERIAL: "each order ends as if the requests had run one after the other"}
 _STORY_LINE_COUNT_MAX: Final = 30

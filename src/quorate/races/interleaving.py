@@ -94,6 +94,8 @@ class Trace:
     errors: dict[str, str] = field(default_factory=dict)
     # The requests that have ended with a serialization failure.
     conflicts: set[str] = field(default_factory=set)
+    # The requests and tasks whose own code has slept, so that keys may have expired.
+    have_slept: set[str] = field(default_factory=set)
     # How the invariant has failed.
     violation: str = ""
     notes: set[str] = field(default_factory=set)
@@ -325,6 +327,7 @@ class Interleaving:
         is_own = bool(own_place())
         if is_own and (actor := self._by_thread.get(threading.current_thread())):
             actor.has_slept = True
+            self.trace.have_slept.add(actor.unit)
         self._sleeper_count += is_own
         call()
         self._sleeper_count -= is_own

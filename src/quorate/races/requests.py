@@ -16,7 +16,7 @@ from quorate.kernel import SECOND
 from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
 from quorate.races.bounds import RaceSearch
-from quorate.races.card import FAULTS, INVARIANT, ONCE, ONCE_OR_NEVER, SERIAL, Card, Refutation
+from quorate.races.card import FAULTS, INVARIANT, ONCE, ONCE_OR_NEVER, OTHER_SCHEDULES, SERIAL, Card, Refutation
 from quorate.races.comparison import Comparison, Difference, Mismatch, Observation, Reference
 from quorate.races.cures import crash_cure, explain, find_race, marks_of, shown, title_of
 from quorate.races.details import Details, varying_names
@@ -156,6 +156,8 @@ def prove_requests(
     if not (claims := claims + [INVARIANT] * bool(scenario.invariant)):
         raise UsageError('ignore=["*"] needs an invariant; otherwise nothing is checked')
     plan = None if schedule is None else _plan_of(schedule, is_race=is_race)
+    if plan is not None and plan.fault[0] in ("drop", "refuse") and not scenario.invariant:
+        raise UsageError(f"the schedule {schedule!r} needs an invariant; otherwise nothing is checked")
     card, fixtures = Card(target, scenario.kind, dict.fromkeys(claims, 0)), Fixtures(is_empty=is_empty)
     make_proof = make_proof or _Proof
     with RealAccess(redis=scenario.redis, allow_database=scenario.allow_database) as access:
@@ -215,6 +217,8 @@ class _Proof:
         self._details: set[Details] = set()
         self._notes: set[str] = set()
         self._has_effect, self._ending = False, ""
+        # The tasks, and the requests and threads that have done more than begin and end.
+        self._rivals: set[str] = set()
         # The requests, and "t" for tasks, that have failed in every run.
         self._failing: dict[str, str] | None = None
 
@@ -232,13 +236,25 @@ class _Proof:
                 )
             if not self._has_effect and not card.obstacle:
                 card.obstacle = f"no run has written or sent anything; {self._ending}"
+            card.obstacle = card.obstacle or self._lack_of_rivals()
         if not card.refuted:
+            if plan is not None:
+                self._left_out.add(OTHER_SCHEDULES)
             for kind, words in _LOOSE.items():
                 if names := self._comparison.loose[kind] - self._comparison.left_out:
                     self._notes.add(f"{words} {', '.join(sorted(names))}")
             card._left_out += sorted([*self._left_out, *self._uncompared_values()])
         card._remarks += [("note", note) for note in sorted(self._notes)]
         return card
+
+    def _lack_of_rivals(self) -> str:
+        """Return why a race has compared only serial orders, or ""."""
+        if self._card.kind != "race" or len(self._rivals) != 1:
+            return ""
+        return (
+            f"nothing has raced with {title_of(min(self._rivals))}: no task has run, and no other request has used a "
+            f"store; {self._ending}. To race a request with itself, give it twice"
+        )
 
     def _warm_up(self) -> Trace:
         """Import what the first serial order imports, and return that run. If it is nothing, the run is used again."""
@@ -440,6 +456,12 @@ class _Proof:
             if subject.startswith("queue ") and not self._comparison.is_ignored(subject):
                 self._left_out.add(f"the jobs that still wait in the {subject}")
         self._has_effect |= any(map(has_effect, trace.points)) or _effects(trace.outcome) != self._stage.before
+        self._rivals |= trace.have_slept
+        self._rivals.update(
+            event.actor
+            for event in trace.told_events
+            if event.actor[0] == "t" or event.point.kind not in ("start", "end")
+        )
         self._ending = "; ".join(
             f"{title_of(one.actor)} {one.point.text}" for one in trace.events if one.point.kind == "end"
         )

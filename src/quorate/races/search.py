@@ -16,7 +16,7 @@ from typing import Final
 from quorate.kernel import SECOND
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import hooks
-from quorate.races.card import INVARIANT, Card, Refutation
+from quorate.races.card import INVARIANT, OTHER_SCHEDULES, Card, Refutation
 from quorate.races.kinds import KINDS
 from quorate.races.points import Points, has_django
 from quorate.races.requests import prove_requests
@@ -143,6 +143,8 @@ class _Search:
             self._run(schedule)
         if not any(self.card.tested.values()):
             self.card.obstacle = self.card.obstacle or "this schedule puts no property to the test"
+        if not self.card.refuted:
+            self.card._left_out.append(OTHER_SCHEDULES)
 
     def explore(self, pair_count: int) -> None:
         card, singles = self.card, self._run(())

@@ -219,4 +219,4 @@ def test_uncommitted_fixtures_are_refused(url, sql):
 @long
 @pytest.mark.parametrize("statement", ["NOTIFY paid", "SELECT pg_notify('paid', '1')"])
 def test_a_notification_is_reported_as_left_out(url, sql, statement):
-    expect("held", race(partial(run, psycopg, url, ADD % 1, statement)), "left out the messages of notify")
+    expect("held", twice(partial(run, psycopg, url, ADD % 1, statement)), "left out the messages of notify")

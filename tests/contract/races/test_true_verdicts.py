@@ -73,7 +73,7 @@ def test_a_statement_with_a_check_keeps_its_error_and_the_transaction_of_its_dri
     def has_two_accounts():
         return len(psycopg.connect(url).execute("TABLE account").fetchall()) == 2
 
-    expect("held", race(request, invariant=has_two_accounts))
+    expect("held", twice(request, invariant=has_two_accounts, switches=1))
 
 
 def add_if_unchanged(url, saved, lost, *, logs_the_loss=False):

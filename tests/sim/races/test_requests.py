@@ -138,6 +138,25 @@ def test_a_search_that_was_cut_does_not_hold():
     assert "held" not in str(card)
 
 
+@pytest.mark.parametrize("others", [[], [lambda: 302]], ids=["alone", "beside a refused request"])
+def test_a_request_without_a_rival_does_not_hold(others):
+    def add(db):
+        db.put("n", int(db.get("n") or 0) + 1)
+
+    expect(race(add, *others), "unknown", "nothing has raced with request 1")
+
+
+def test_a_request_that_only_sleeps_is_a_rival():
+    expect(race(lambda db: db.increment("n"), lambda: time.sleep(1)), "held")
+
+
+def test_a_replay_does_not_speak_for_the_other_schedules():
+    def add(db):
+        db.put("n", int(db.get("n") or 0) + 1)
+
+    expect(twice(add, schedule="1x4,2x4"), "held", "left out all schedules but this one")
+
+
 def test_an_escape_counts_although_the_code_catches_its_error():
     with socket.create_server(("127.0.0.1", 0)) as server:
 
@@ -160,6 +179,7 @@ def test_wrong_arguments_are_explained():
         (lambda: race(print, invariant=True), "must be a function"),
         (lambda: race(print, runs=0), "at least 1"),
         (lambda: race(print, schedule="crash@1"), "must look like"),
+        (lambda: crash(print, schedule="drop@1"), "needs an invariant"),
     ]:
         with pytest.raises(UsageError, match=message):
             call()

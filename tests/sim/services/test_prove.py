@@ -84,7 +84,8 @@ def test_the_printed_test_fails_until_the_mistake_is_fixed(request: pytest.Fixtu
     with pytest.raises(AssertionError, match="pass while_held="):
         exec(test, {})
     edit({'"last-seat", seat': '"last-seat", seat, while_held=held'})
-    exec(test, {})
+    with pytest.warns(UserWarning, match="left out: all schedules but this one"):
+        exec(test, {})
     edit({"import secrets": "import secrets\n"})
     with pytest.raises(AssertionError, match="a fault was not reached"):
         exec(test, {})

@@ -186,6 +186,10 @@ class _Survey(_Proof):
                 raise NoVerdict(str(refusal)) from None
             raise
 
+    def _lack_of_rivals(self) -> str:
+        """The finder chooses the rivals, and one that the application refuses at once is no race."""
+        return ""
+
     def _is_mirrored(self, beginning: Order) -> bool:
         return self._extent.are_equal and beginning[:1] == ("2",)
 

@@ -107,7 +107,7 @@ class Views(TransactionTestCase):
             Album.objects.create()
             assert Album.objects.filter(changed__lte=Now()).exists()
 
-        expect("held", race(request))
+        expect("held", race(request, request, switches=1))
 
 
 class Tasks(TransactionTestCase):
