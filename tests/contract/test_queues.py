@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 import quorate.sync
 from quorate.cli.app import app
 from quorate.kernel import NodeId
+from quorate.kernel.errors import Refused
 from quorate.lab.bench.comparison import start_cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
@@ -37,6 +38,8 @@ def use(address: str) -> None:
         assert db.get("sent") == b"ann"
     assert "StopIteration" in json.loads(command("mail"))["error"]
     assert command("mail", "--retry", "2") == ""
+    with pytest.raises(Refused, match="job 2 is not a dead letter"):
+        command("mail", "--retry", "2")
     assert command().split()[-8:] == ["mail", "1", "0", "0", "0", "0", "1", "0"]
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from quorate.client import encode_request
 from quorate.kernel import seconds
-from quorate.kernel.errors import TooLarge
+from quorate.kernel.errors import Corrupt, TooLarge
 from quorate.node.server import Keyspace, Placement, Replication
 from quorate.node.store import Limits
 from quorate.node.store.commands import pieces as commands
@@ -173,6 +173,18 @@ def test_a_key_that_the_source_has_twice_is_named_only_if_its_values_differ():
 
     said = "\n".join(simulate(1, main))
     assert "the source has it twice" in said and "compared: 2 keys are equal" in said
+
+
+@pytest.mark.parametrize("kept", [[], [(b"k", b"other")], [(b"k", b"value"), (b"more", b"value")]])
+def test_an_export_fails_if_its_file_does_not_have_what_was_read(kept):
+    async def main(_nodes, db, cluster, report):
+        await db.put("k", b"value")
+        await (exporter := Exporter(cluster, report, JsonWriter(io.BytesIO()))).export()
+        exporter.check(source((Name(0, b"k"), "string", 0, [b"value"])))
+        with pytest.raises(Corrupt, match="does not have the keys"):
+            exporter.check(source(*((Name(0, key), "string", 0, [value]) for key, value in kept)))
+
+    simulate(1, main)
 
 
 def test_every_key_is_compared_and_pruning_spares_those_that_were_not_written(monkeypatch):
