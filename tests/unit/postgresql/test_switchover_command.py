@@ -89,6 +89,22 @@ def test_a_switchover_is_called_off_if_the_disk_of_its_successor_becomes_slow_be
     assert stored.successors == [3, 0]
 
 
+def test_after_that_stop_the_former_primary_is_preferred_to_a_successor_with_a_slow_disk():
+    class Stopping(StoredInMemory):
+        async def put(self, data, _version):
+            self.successors.append((record := decode_record(data)).preferred)
+            if record.primary:
+                self._record = replace(record.next_epoch(), preferred=record.preferred)
+            else:
+                self._record = replace(record, primary=record.preferred, preferred=0, is_serving=True)
+            self.conditions[3] = Condition(is_slow=True)
+
+    with pytest.raises(Refused, match="node 1 was elected again"):
+        switch_over(stored := Stopping(None), 3)
+
+    assert stored.successors == [3, 1]
+
+
 def test_the_answer_is_the_node_that_was_elected_and_not_the_one_that_was_asked_for():
     assert switch_over(StoredInMemory(lambda record: elected(record, 2)), 3) == 2
 

@@ -127,18 +127,17 @@ class PostgresqlCommands:
         raise Refused(f"{who}, so node {before.primary} stays the primary; {why}")
 
     async def _follow_handover(self, node: int, before: Record) -> Record:
-        """Return the record after it. Call it off if the successor's disk becomes slow while the primary serves."""
+        """Return the record after it. Call it off if the successor's disk becomes slow before its claim."""
 
         def has_ended(record: Record) -> bool:
             return record.is_serving and not record.preferred
 
         def is_unwise(record: Record) -> bool:
-            return record.epoch == before.epoch and self._has_slower_disk(node, before.primary)
+            return record.preferred == node and self._has_slower_disk(node, before.primary)
 
         after = await self._wait_for(lambda record: has_ended(record) or is_unwise(record), _SWITCHOVER_S)
         if after is not None and not has_ended(after):
-            with suppress(Refused):  # the primary has just stopped
-                await self.stored.update(partial(_preferring, node=0, epoch=before.epoch))
+            await self.stored.update(partial(_called_off, node=node, former_primary=before.primary))
             await self.stored.read()
             after = await self._wait_for(has_ended, _SWITCHOVER_S)
         if after is None:
@@ -198,6 +197,13 @@ def _preferring(record: Record, *, node: int, epoch: int) -> Record:
     if record.epoch != epoch:
         raise Refused("a failover has begun meanwhile; nothing was done")
     return replace(record, preferred=node)
+
+
+def _called_off(record: Record, *, node: int, former_primary: int) -> Record:
+    """A primary that has stopped already gets the head start in the election."""
+    if record.preferred != node:
+        return record
+    return replace(record, preferred=0 if record.primary else former_primary)
 
 
 def _paused(record: Record, *, pause: Pause) -> Record:
