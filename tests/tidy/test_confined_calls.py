@@ -73,7 +73,7 @@ LINE_COUNTS = {
     "sqlalchemy/handlers.py": 1,
     "sqlalchemy/ticket_handlers.py": 1,
     "sqlalchemy/ticket_outbox.py": 1,
-    "sqlalchemy/users.py": 1,
+    "sqlalchemy/users.py": 2,
     "node/store/lua/exact/runtime.py": 4,
     "node/store/lua/translated/runtime.py": 3,
     "workers/overseer.py": 4,

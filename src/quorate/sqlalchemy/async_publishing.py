@@ -19,7 +19,7 @@ _WRITE: Final = re.compile(
     r"[();]\s*(INSERT\s+INTO|DELETE\s+FROM|MERGE\s+INTO|UPDATE\s[^();]*\bSET)\b|\bFOR\s+(NO\s+KEY\s+)?UPDATE\b",
     re.IGNORECASE,
 )
-_QUOTED_OR_COMMENT: Final = re.compile(r"""'[^']*'|"[^"]*"|--[^\n]*|/\*.*?\*/""", re.DOTALL)
+_QUOTED_OR_COMMENT: Final = re.compile(r"""'[^']*'|"[^"]*"|--[^\n]*|/\*.*?(?:\*/|\Z)""", re.DOTALL)
 # In `Connection.info`: a reference to the latest transaction with a statement that may write.
 _WRITER: Final = "quorate writer"
 

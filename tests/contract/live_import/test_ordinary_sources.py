@@ -150,11 +150,11 @@ def test_the_application_keeps_its_settings_if_another_login_imports_and_that_pa
 
 
 def test_the_search_path_of_the_importing_login_is_not_taken_for_that_of_the_server(site):
-    site.create(owner="plain_path")
+    site.create(owner="plain")
     with site.source.superuser("postgres") as sql:
         right = ", pg_create_subscription" if site.source.version >= 16 else " SUPERUSER"
         password = psycopg.sql.quote(PASSWORD)
-        sql.execute(f"CREATE ROLE admin LOGIN REPLICATION PASSWORD {password} IN ROLE plain_path{right}")
+        sql.execute(f"CREATE ROLE admin LOGIN REPLICATION PASSWORD {password} IN ROLE plain{right}")
         sql.execute("ALTER ROLE admin SET search_path = admin, public")
         site.import_live(user="admin")
         assert "has its own search_path" in site.move("switch", status=1)
