@@ -321,7 +321,7 @@ class Archiver:
         if (newest := self._newest) is None:
             return
         try:
-            loss = await in_thread(find_loss, self._repository, self.promised_us if self.postgresql_id else 0)
+            loss = await in_thread(find_loss, self._repository, self.promised_us if self.postgresql_id else None)
         except (OSError, UsageError):
             self._since_idle_round.forget()  # the next round reports an absent repository
             self._since_check.forget()

@@ -115,17 +115,19 @@ async def _tell(source: Source, spans: RestorableSpans, at: Address) -> None:
     await source.ask(at, "SPANS", source.history, msgspec.json.encode(spans).decode())
 
 
-def find_loss(repository: Repository, promised_us: int = 0) -> str:
+def find_loss(repository: Repository, promised_us: int | None = 0) -> str:
     """Return why the latest state cannot be restored; empty if nothing is missing. Raise OSError or UsageError.
 
     A listing may miss an object that is added meanwhile, and yet have a later one. So a loss must show twice.
+    Without PostgreSQL, give None. No moment is then looked for, which with ranges would read the whole log.
     """
     loss = ""
     for _ in range(2):
         try:
             (timeline := Timeline(repository)).require_complete()
-            for problem in problems_of_latest(timeline, promised_us):
-                raise Corrupt(problem)
+            if promised_us is not None:
+                for problem in problems_of_latest(timeline, promised_us):
+                    raise Corrupt(problem)
         except (Corrupt, Unreadable) as cause:
             loss = str(cause)
         else:
