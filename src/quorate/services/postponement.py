@@ -2,7 +2,7 @@
 
 A job that is given back keeps its place, and is offered again within 50 ms. Many of them would keep a worker from all
 later jobs. So the job is replaced by a delayed copy, which takes over its key in the same commit. A copy has no
-history, and does not own a large payload. Jobs with one of these are only given back.
+history, and does not own a large payload. A job with one of these spends the delay with its worker, without a place.
 """
 
 import asyncio
@@ -20,7 +20,6 @@ from quorate.services.values import PAYLOAD_BYTES_MAX
 
 UNKNOWN_WAIT_S: Final = 900
 """A task that a worker does not know waits this long for the workers of a new release, and then fails."""
-_PAUSE_S: Final = 0.1
 
 
 class Postponed(Exception):
@@ -32,12 +31,12 @@ class Postponed(Exception):
 
     async def hand_on(self, queue: StoredQueue, job: Job[Any], delivery: messages.Delivery) -> None:
         """Replace the job if that is possible. In any case, the worker then gives this delivery back."""
-        with contextlib.suppress(QuorateError, asyncio.CancelledError):
-            if not job._is_first or messages.from_reference(delivery.payload):
-                await asyncio.sleep(_PAUSE_S)
+        if job._is_first and not messages.from_reference(delivery.payload):
+            with contextlib.suppress(QuorateError, asyncio.CancelledError):
+                async with queue.db.transaction(while_held=job.held) as tx:
+                    self.replace_in(tx, queue, job, delivery.payload)
                 return
-            async with queue.db.transaction(while_held=job.held) as tx:
-                self.replace_in(tx, queue, job, delivery.payload)
+        job._postponed_s = self._copy.delay_ms / 1000
 
     def replace_in(self, tx: Transaction, queue: StoredQueue, job: Job[Any], payload: bytes) -> None:
         """Add the acknowledgement of a job to a transaction, and the put of its copy with some payload."""

@@ -86,6 +86,70 @@ def test_a_job_that_lingers_after_its_commit_keeps_its_place_but_not_the_next_jo
     fleet.run(main)
 
 
+@pytest.mark.parametrize("kind", ["new", "retried", "large"])
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_jobs_that_are_left_to_other_workers_delay_no_later_job(fleet, kind, is_stopped):
+    """After a deployment, a worker may lack the task of more jobs than it has places."""
+    attempts = []
+
+    async def main(db):
+        queue = db.queue("q", attempts=2, backoff=(0.1, 0.1))
+        failures = set(range(5) if kind == "retried" else ())
+        for number in range(5):
+            await queue.put([number, "x" * (1_100_000 if kind == "large" else 1)], key=str(number))
+
+        @queue.worker(concurrency=2)
+        async def old(job):
+            if job.payload == "known":
+                return
+            if (number := job.payload[0]) in failures:
+                failures.remove(number)
+                raise ValueError(number)
+            raise Postponed(key=str(number), priority=0, delay_s=10)
+
+        await asyncio.sleep(1)
+        known_id = await queue.put("known")
+        await asyncio.sleep(3)
+        assert await queue.id_of("0") is not None
+        assert await queue.job(known_id) is None
+
+        @queue.worker(concurrency=2)
+        async def new(job):
+            attempts.append(job.attempt)
+
+        if is_stopped:
+            await old.stop()
+        await asyncio.sleep(35)
+        assert attempts == [2 if kind == "retried" else 1] * 5
+
+    fleet.run(main)
+
+
+@pytest.mark.parametrize("concurrency", [1, 8])
+def test_a_single_job_that_is_left_to_other_workers_reaches_one(fleet, concurrency):
+    """The worker that has postponed it would otherwise keep the timer of the queue, and get the job each time."""
+
+    async def main(db):
+        queue = db.queue("q")
+
+        @queue.worker(concurrency=concurrency)
+        async def old(job):
+            raise Postponed(key="k", priority=0, delay_s=3)
+
+        await queue.put(1, key="k")
+        await asyncio.sleep(1.5)
+        has_run = asyncio.Event()
+
+        @queue.worker(concurrency=concurrency)
+        async def new(job):
+            has_run.set()
+
+        await asyncio.sleep(7)
+        assert has_run.is_set()
+
+    fleet.run(main)
+
+
 @pytest.mark.parametrize("seed", search(range(1, 13), quick_count=1))
 def test_under_faults_workers_share_a_backlog_and_each_transaction_is_applied_once(seed):
     workers = set()

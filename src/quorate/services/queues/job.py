@@ -54,6 +54,8 @@ class Job(Generic[T]):
     _is_first: bool = field(default=False, init=False, repr=False)
     # Whether a service has logged the error of this attempt in its own way.
     _is_failure_logged: bool = field(default=False, init=False, repr=False)
+    # The delay of a postponed job that no copy has replaced.
+    _postponed_s: float = field(default=0.0, init=False, repr=False)
     # None unless the process has a database with tickets.
     _ticket: JobTicket | None = field(default=None, init=False, repr=False)
     _calls: ExecutorCalls | None = field(default=None, init=False, repr=False)
@@ -69,6 +71,11 @@ class Job(Generic[T]):
     @property
     def _is_excused(self) -> bool:
         return self._ticket is not None and self._ticket.is_excused
+
+    @property
+    def _wait_s(self) -> float:
+        """For how long the worker keeps the job before it gives it back."""
+        return max(self._postponed_s, 0.0 if self._ticket is None else self._ticket.wait_s)
 
     @property
     def tx(self) -> Transaction:

@@ -194,6 +194,8 @@ class _Shift:
         self._is_interrupted = self._is_over = self._is_resting = self._is_recorded = False
         self.due_ms: int | None = None
         self._declined_rest: asyncio.TimerHandle | None = None
+        # Whether it has left a job to other workers since the queue last had no more jobs for it.
+        self._has_postponed = False
         # Asking for the running loop is a system call, which is too slow for each job.
         self._loop = asyncio.get_running_loop()
 
@@ -278,6 +280,11 @@ class _Shift:
         if taken is None:
             return
         self._follow_notes(taken)
+        if self._has_postponed and self._seat.is_expected:
+            # This worker may have got the queue's timer for that job. A step without places passes the timer on.
+            self._has_postponed = False
+            self._begin_rest()
+            worker.wake.set()
         if taken.deliveries and not worker.concurrency:
             self._seat.answered = answered  # the next step gives them back, as if this reply was lost
             return
@@ -455,18 +462,24 @@ class _Shift:
         if last and last._is_acknowledged and is_place_offered and self._worker.concurrency:
             return
         # Leaving returns jobs without the delay of a conflict. But the worker cannot leave while a thread runs.
-        if outcome.verdict == "conflict" and last and last._ticket and last._ticket.wait_s:
+        if outcome.verdict == "conflict" and last and last._wait_s:
             # The queue would offer it again at once, and before all later jobs. So it waits here, without a place.
-            self._loop.call_later(last._ticket.wait_s, self._report_late, outcome)
+            self._loop.call_later(last._wait_s, self._report_late, outcome, last)
         elif outcome.verdict != "conflict" or not self._is_interrupted or self._worker.threads:
             self._outcomes.append(outcome)
         self._worker.wake.set()
+
+    def _begin_rest(self) -> None:
+        """Ask for no jobs for a moment, so that other workers get them."""
+        self._declined_rest = self._declined_rest or self._loop.call_later(_DECLINED_REST_S, self._end_rest)
 
     def _end_rest(self) -> None:
         self._declined_rest = None
         self._worker.wake.set()
 
-    def _report_late(self, outcome: messages.Outcome) -> None:
+    def _report_late(self, outcome: messages.Outcome, job: Job[Any]) -> None:
+        if job._postponed_s:
+            self._has_postponed = True
         self._outcomes.append(outcome)
         self._worker.wake.set()
 
@@ -478,11 +491,12 @@ class _Shift:
             return
         if isinstance(error, Declined):
             outcome.verdict = "conflict"
-            self._declined_rest = self._declined_rest or self._loop.call_later(_DECLINED_REST_S, self._end_rest)
+            self._begin_rest()
             return
         if job and isinstance(error, Postponed):
             outcome.verdict = "conflict"  # the queue ignores it if the job was replaced
             await error.hand_on(self._queue, job, delivery)
+            self._has_postponed = True
             return
         is_dropped = isinstance(error, Drop) or (self._worker.on_refusal == "drop" and is_final(error))
         outcome.verdict = "dropped" if is_dropped else "failed"
