@@ -5,12 +5,14 @@ Each action raises Refused if it has changed nothing. `job_searches.py` has the 
 
 import contextlib
 import dataclasses
+import json
 from collections.abc import Awaitable, Callable
 from datetime import datetime
 from typing import Final
 
 import msgspec
 
+from quorate.base.common.celery_messages import QUEUE_INFIX, decode_celery_message
 from quorate.client import Database
 from quorate.kernel.errors import Refused
 from quorate.services.queues.lookup import stored_job
@@ -44,6 +46,8 @@ async def cancel_job(queue: Queue, job_id: int, *, running: bool) -> None:
         raise Refused(f"the schedule would stop without job {job_id}; pause it, or call db.unschedule({name!r})")
     if queue.name.startswith(WORKFLOWS):
         raise Refused(f"a run would wait forever without job {job_id}; cancel the run instead")
+    if QUEUE_INFIX in queue.name:
+        await _refuse_part_of_group(queue, job_id)
     was_found = await _maybe_remove(queue, job_id, lambda one: queue.cancel(one, running=running))
     _require(was_found, job_id, "waiting or running" if running else "waiting")
 
@@ -72,6 +76,22 @@ async def plan_of(queue: Queue) -> tuple[Plan, datetime] | None:
 def _require(was_found: bool, job_id: int, expected: str) -> None:  # noqa: FBT001
     if not was_found:
         raise Refused(f"job {job_id} is not {expected}; nothing was changed")
+
+
+async def _refuse_part_of_group(queue: Queue, job_id: int) -> None:
+    """Celery learns nothing of a removed job. Only `revoke` gives a part of a group an outcome."""
+    if (job := await stored_job(queue, job_id)) is None:
+        return
+    payload = await queue.payloads.load(job.payload, f"the payload of job {job_id}")
+    try:
+        message = decode_celery_message(payload)
+        group_id = json.loads(message.content)["headers"].get("group")
+    except (ValueError, KeyError):  # it is damaged, and never runs
+        return
+    if group_id:
+        raise Refused(
+            f"a group or chord would wait forever without job {job_id}; call app.control.revoke({message.id!r}) instead"
+        )
 
 
 async def _maybe_remove(queue: Queue, job_id: int, remove: Callable[[int], Awaitable[bool]]) -> bool:

@@ -9,6 +9,8 @@ from datetime import UTC, datetime
 import pytest
 
 from quorate.celery import revocations
+from quorate.kernel.errors import Refused
+from quorate.services import operating
 from tests.searches import search
 from tests.sim.celery.test_consumer import queue_of, revocations_of, run
 
@@ -140,3 +142,17 @@ def test_under_faults_a_postponed_task_is_neither_lost_nor_doubled(seed):
         assert collections.Counter(shop.starts + failed) == collections.Counter(keys)
 
     run(story, seed, task_s=0.01)
+
+
+def test_an_operator_cannot_remove_a_task_that_its_chord_waits_for():
+    async def story(shop, db):
+        name = "shop:celery:mail"
+        queue = queue_of(db, name)
+        [part] = await shop.put(db, name, "late", group="chord")
+        await shop.put(db, name, "late", group=None)
+        with pytest.raises(Refused, match=f"revoke.'{part}'"):
+            await operating.cancel_job(queue, 1, running=True)
+        await operating.cancel_job(queue, 2, running=True)
+        assert [job.id for job in (await queue.jobs("ready")).jobs] == [1]
+
+    run(story)
