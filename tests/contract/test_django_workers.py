@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 def test_the_admin_shows_retries_and_cancels_under_its_permissions(tmp_path):
     project = Project(PROBE, "admin_settings", f"quorate:///app?directory={tmp_path / 'data'}", tmp_path)
 
-    assert "Ran 3 tests" in project.run("test", "probe.admin_pages")
+    assert "Ran 4 tests" in project.run("test", "probe.admin_pages")
 
 
 @pytest.mark.parametrize("count", [12, pytest.param(150, marks=pytest.mark.long)])

@@ -12,7 +12,7 @@ from django.utils.module_loading import import_string
 
 from quorate.api import SyncDatabase
 from quorate.base.common import queue_messages
-from quorate.base.common.celery_messages import CeleryMessage
+from quorate.base.common.celery_messages import QUEUE_INFIX, CeleryMessage
 from quorate.django import client
 from quorate.django.locations import locate_project
 from quorate.django.tickets.tasks import sources
@@ -266,7 +266,7 @@ class JobSource:
 
     @staticmethod
     def _has_tasks(place: str) -> bool:
-        return any(place.startswith(f"{one.location.name}:") for one in _backends())
+        return QUEUE_INFIX not in place and any(place.startswith(f"{one.location.name}:") for one in _backends())
 
     def retry(self, place: str, job_id: str) -> None:
         """Run a dead letter or a delayed job now."""

@@ -10,6 +10,7 @@ from django.urls import path
 from probe import tasks
 from probe.check_tasks import finished, queue_of, working
 from quorate.django import client
+from quorate.django.work_admin.sources import JobSource
 from quorate.services import operating
 from quorate.services.workflows import Failed, signal, workflow
 
@@ -74,6 +75,12 @@ class Pages(TransactionTestCase):
         queue._loop.run(operating.cancel_job(queue._inner, queue.id_of(waiting.id), running=False))
         assert (waiting.refresh() or waiting.status, waiting.errors[0].message) == ("FAILED", "the task was cancelled")
         self.assertContains(self.client.get(f"{url}&state=cancelled"), waiting.id)
+
+    def test_only_queues_of_djangos_tasks_have_lists_of_ended_tasks(self):
+        """An empty list for a queue of Celery would say that none of its tasks has succeeded."""
+        queue_of("celery:mail").put(1)
+        counts = JobSource().counts()
+        assert [counts[queue_of(name)._inner.name]["successful"] for name in ("default", "celery:mail")] == ["list", ""]
 
     def test_runs(self):
         self.addCleanup(client().workflow_worker(trip).stop)
