@@ -1,5 +1,6 @@
 # make demo · test · test-all · check · soak · bench · bench-parts · docs      (two commands are enough: make demo, make test)
-PYTHON ?= python3
+# python-neo-lzf and Ray have no wheels for Python 3.15 yet, so `.python-version` names 3.14.
+PYTHON ?= $(shell command -v python$$(cat .python-version) || echo python3)
 BIN := .venv/bin
 STAMP := .venv/.ready
 DEMO_STAMP := .venv/.demo-ready
@@ -16,7 +17,7 @@ setup: $(STAMP)
 test-setup: $(TEST_STAMP)
 
 $(BIN)/python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "quorate needs python3 >= 3.11"; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { echo "quorate needs Python 3.14 or newer; name it with PYTHON="; exit 1; }
 	@$(PYTHON) -m venv .venv
 
 $(STAMP): requirements.lock pyproject.toml | $(BIN)/python
@@ -26,7 +27,7 @@ $(STAMP): requirements.lock pyproject.toml | $(BIN)/python
 	@touch $(STAMP) $(TEST_STAMP) $(DEMO_STAMP)
 
 # The core, the extra `demo`, the build backend, and all that they require. A test keeps the list exact.
-DEMO_PACKAGES := annotated-doc annotated-types anycrc apsw asgiref backports-zstd cronsim django django-stubs-ext django-tasks \
+DEMO_PACKAGES := annotated-doc annotated-types anycrc apsw asgiref cronsim django django-stubs-ext django-tasks \
   editables google-crc32c greenlet gunicorn h11 hatchling hiredis lmdb lupa markdown-it-py mdurl msgspec packaging \
   pathspec pluggy psycopg psycopg-binary pydantic pydantic-core pygments python-neo-lzf rich shellingham snowballstemmer \
   sortedcontainers sqlparse tomli-w tomlkit trove-classifiers typer typing-extensions typing-inspection uvloop \

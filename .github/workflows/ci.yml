@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 40
     # The script installs Debian's servers, and the tests make namespaces and loop devices.
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v5
