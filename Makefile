@@ -126,7 +126,7 @@ bench-parts: $(STAMP)
 # Sphinx has an environment of its own. A warning fails the build, such as for a broken link or an unlisted page.
 SITE := .cache/site
 $(SITE)/.ready: tools/site/requirements.lock tools/site/package-lock.json | $(BIN)/python
-	@command -v npm >/dev/null || { echo "make docs needs npm, which fetches the script for diagrams"; exit 1; }
+	@command -v npm >/dev/null || { echo "make docs needs Node.js 26 and npm, which fetches the script for diagrams"; exit 1; }
 	@echo "Installing the locked tools of the manual (once) ..."
 	@$(BIN)/python -m venv --clear $(SITE)
 	@$(SITE)/bin/pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r tools/site/requirements.lock

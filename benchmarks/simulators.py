@@ -1,6 +1,6 @@
 """Seeds per second of processor time, compared with simloop and simloom on the same programs, each with its defaults.
 
-Both need Python 3.12. In an environment with all three: `python -m benchmarks.simulators`.
+In an environment with all three: `python -m benchmarks.simulators`.
 
 Both also collect the whole heap after each seed, so their speed depends on what the process has imported. The rows
 "frozen" exclude that cost with `gc.freeze`, as Quorate does by itself.

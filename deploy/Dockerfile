@@ -1,9 +1,8 @@
 # With one wheel in dist/:  docker build -f deploy/Dockerfile -t quorate:0.7.0 .
 # Keep the release of Debian while the volumes exist: another one sorts text differently.
-ARG BASE=debian:bookworm-slim
+ARG BASE=python:3.14-slim-bookworm
 
 FROM $BASE AS build
-RUN apt-get -qq update && DEBIAN_FRONTEND=noninteractive apt-get -qq install --no-install-recommends python3-venv ca-certificates
 ARG EXTRAS=tls,s3
 COPY requirements.lock /build/
 COPY deploy/install.sh /build/deploy/
@@ -25,7 +24,7 @@ RUN export DEBIAN_FRONTEND=noninteractive \
       apt-get -qq install --no-install-recommends postgresql-common ca-certificates gnupg \
       && /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y; \
     fi \
- && apt-get -qq install --no-install-recommends python3 ca-certificates tini $packages \
+ && apt-get -qq install --no-install-recommends ca-certificates tini $packages \
  && rm -rf /var/lib/apt/lists/* /etc/ssl/private/ssl-cert-snakeoil.key \
  && useradd --uid 10001 --user-group --home-dir /var/lib/quorate --shell /usr/sbin/nologin --no-log-init quorate \
  && install -d -o quorate -g quorate -m 700 /var/lib/quorate /var/cache/quorate /etc/quorate

@@ -14,7 +14,7 @@ from quorate.lab.processes import program
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 ROOT = Path(__file__).parents[2]
-PYTHONS = {"oldest": "python=3.11", "newest": "python"}
+PYTHONS = {"oldest": "python=3.14", "newest": "python"}
 EMBEDDED = """
 import sys, quorate.sql, quorate.sync
 assert quorate.__file__.startswith(sys.prefix)
@@ -41,7 +41,7 @@ def python(request, tmp_path_factory):
 @pytest.fixture(params=["wheel", "git"])
 def url(request, tmp_path):
     if request.param == "git":
-        return ROOT.as_uri().replace("file://", "git+file://localhost")  # the pip of Python 3.11 insists on a host
+        return ROOT.as_uri().replace("file://", "git+file://localhost")
     (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(tmp_path), versions=["standard"])
     return Path(wheel).as_uri()
 

@@ -93,4 +93,4 @@ def test_make_test_installs_the_group_test_and_what_the_demo_needs():
     group = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]["test"]
 
     needed = required_by(group) - listed("DEMO_PACKAGES")
-    assert listed("TEST_PACKAGES") == needed if sys.version_info < (3, 12) else listed("TEST_PACKAGES") >= needed
+    assert listed("TEST_PACKAGES") == needed

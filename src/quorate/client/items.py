@@ -1,19 +1,14 @@
 """What reads return, and how `Database` and `Transaction` list keys."""
 
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from quorate.base.common.keys import prefix_end
 from quorate.client.executor import Executor
 from quorate.client.values import Key, to_bytes
 from quorate.kernel.errors import TooLarge
 
-if TYPE_CHECKING:
-    import typing_extensions
-
-    V = typing_extensions.TypeVar("V", default=bytes)
-else:  # defaults need Python 3.13
-    V = TypeVar("V")
+V = TypeVar("V", default=bytes)
 
 SCAN_PAGE_COUNT: Final = 256
 

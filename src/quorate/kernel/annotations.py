@@ -1,9 +1,10 @@
 """Reads the annotations of a program's functions and classes one by one.
 
-An annotation may name a class that is defined later, or that only type checkers import. From Python 3.14 on it needs no
-quotes for that, and `inspect.signature` raises NameError. Here only the annotation that is asked for must be complete.
+An annotation may name a class that is defined later, or that only type checkers import. It needs no quotes for that,
+and `inspect.signature` then raises NameError. Here only the annotation that is asked for must be complete.
 """
 
+import annotationlib
 import functools
 import inspect
 import sys
@@ -12,16 +13,10 @@ from collections.abc import Callable, Mapping
 from types import SimpleNamespace
 from typing import Any
 
-if sys.version_info >= (3, 14):
-    import annotationlib
-
 
 def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
     """Return a signature whose annotations may be incomplete; `hint_of` evaluates them."""
-    options: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):
-        options["annotation_format"] = annotationlib.Format.FORWARDREF
-    return inspect.signature(function, follow_wrapped=follow_wrapped, **options)
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=annotationlib.Format.FORWARDREF)
 
 
 def hint_of(function: Callable[..., Any], name: str, *, default: Any = Any, include_extras: bool = True) -> Any:
@@ -69,7 +64,7 @@ def public_hints_of(cls: type) -> dict[str, Any]:
 def annotations_in(namespace: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the annotations among the variables of a class or a module. They may be incomplete."""
     found: Mapping[str, Any] = namespace.get("__annotations__") or namespace.get("__annotations_cache__", {})
-    if sys.version_info >= (3, 14) and (annotate := annotationlib.get_annotate_from_class_namespace(namespace)):
+    if annotate := annotationlib.get_annotate_from_class_namespace(namespace):
         return annotationlib.call_annotate_function(annotate, annotationlib.Format.FORWARDREF)
     return found
 

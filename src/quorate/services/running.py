@@ -152,8 +152,6 @@ async def run_function(function: Callable[..., Any], /, *args: object, **options
 @functools.cache
 def _threads(_process_id: int) -> ShrinkingPool:
     """Return the pool of a process. The threads of its parent do not exist after fork()."""
-    # Before Python 3.12.7, a child of such a thread would wait for itself at its end, and exit with an error.
-    os.register_at_fork(after_in_child=getattr(concurrent.futures.thread, "_threads_queues", {}).clear)
     return ShrinkingPool("handler")
 
 

@@ -4,7 +4,6 @@ import asyncio
 import errno
 import socket
 import ssl
-import sys
 from collections.abc import Callable
 from contextvars import Context
 from typing import Any, Final
@@ -195,8 +194,8 @@ class SimServer(asyncio.AbstractServer):
             transport.abort()
 
     async def wait_closed(self) -> None:
-        """Wait for the end of all connections (before Python 3.12: return at once when closed)."""
-        if self._is_closed and (sys.version_info < (3, 12) or not self._clients):
+        """Wait for the end of all connections."""
+        if self._is_closed and not self._clients:
             return
         waiter = self._loop.create_future()
         self._waiters.append(waiter)

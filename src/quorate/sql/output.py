@@ -14,11 +14,10 @@ _FORMULA_STARTS: Final = ("=", "+", "-", "@")
 
 def _csv(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
     line = io.StringIO()
-    # Before Python 3.13, the writer quotes a line end only if its terminator contains that character.
-    writer = csv.writer(line, lineterminator="\r\n")
+    writer = csv.writer(line, lineterminator="\n")
     for row in chain([names], rows):
         writer.writerow([printable(value) for value in row])
-        yield line.getvalue().removesuffix("\r\n") + "\n"
+        yield line.getvalue()
         line.seek(0)
         line.truncate()
 

@@ -110,7 +110,13 @@ def build_images(base):
     engine = Engine(base.with_name(f"{base.name}-containers"), prefix=("unshare", "--mount", "--net"))
     if engine.podman("image", "exists", BASE, status=None).returncode:
         with subprocess.Popen(["tar", "-c", "--exclude=./dev/*", "-C", base, "."], stdout=subprocess.PIPE) as archive:
-            engine.podman("import", "--change=ENV PATH=/usr/sbin:/usr/bin:/sbin:/bin", "-", BASE, stdin=archive.stdout)
+            engine.podman(
+                "import",
+                "--change=ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+                "-",
+                BASE,
+                stdin=archive.stdout,
+            )
     shutil.rmtree(context := engine.directory / "context", ignore_errors=True)
     subprocess.run([sys.executable, "-m", "quorate", "cluster", "files", context], check=True)
     (context / "dist").mkdir()

@@ -18,11 +18,12 @@ from quorate.lab.processes.programs import program
 from tests.contract.supervisor.network import Host, host_of
 
 ROOT = Path(__file__).parents[3]
-# Those after Python are the large dependencies of PostgreSQL, which the hosts would all unpack at the same time.
-INSTALLED = "systemd,dbus,procps,openssh-server,sudo,python3,libllvm14,libicu72,perl,locales,libxslt1.1"
+# Those after sudo are the large dependencies of PostgreSQL, which the hosts would all unpack at the same time.
+INSTALLED = "systemd,dbus,procps,openssh-server,sudo,libllvm14,libicu72,perl,locales,libxslt1.1"
 # The last three are for the image of `deploy/Dockerfile`, whose base this is too.
-OFFERED = ("postgresql-15", "python3-venv", "ca-certificates", "tini", "postgresql-15-ip4r")
+OFFERED = ("postgresql-15", "ca-certificates", "tini", "postgresql-15-ip4r")
 SETUP = """useradd --create-home --password '*' admin
+ln -s /opt/python/bin/python3 /opt/python/bin/python3.14 /usr/local/bin
 echo 'admin ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/admin
 rm -f /etc/apt/sources.list.d/* /usr/sbin/policy-rc.d; rm -rf /var/lib/apt/lists/*
 echo 'deb [trusted=yes] file:/srv/debs ./' > /etc/apt/sources.list
@@ -55,8 +56,10 @@ def build_image(image):
     ]
     versions = image / "srv/versions"
     versions.write_text("\n".join(re.findall(r"(?m)^([a-z].*) \\$", (ROOT / "requirements.lock").read_text())))
-    pip = [sys.executable, "-m", "pip", "download", "--quiet", "--only-binary=:all:", "--python-version=3.11"]
+    pip = [sys.executable, "-m", "pip", "download", "--quiet", "--only-binary=:all:"]
     run(*pip, "--constraint", versions, "--dest", image / "srv/wheels", *needed)
+    # Debian 12 has an older Python. That of conda-forge, which `.ci/full` uses, brings its libraries.
+    shutil.copytree(sys.base_prefix, image / "opt/python", symlinks=True, ignore_dangling_symlinks=True)
     run("chroot", image, "sh", "-ec", SETUP)
     (image / "srv/complete").touch()
 

@@ -35,9 +35,8 @@ BUGS = {
 }
 # The common load never does what this bug needs. It has a second test, written after its fix was read.
 MISSED = ("anyio_lock",)
-# These fixed releases still lose a wake-up; lost_wake_ups.py shows it without the simulator. For redis-py the cause
-# is in `asyncio.Condition`, and Python 3.13 does not have it.
-STILL_WRONG = ("aiohttp_connector", *(["redis_pool"] if sys.version_info < (3, 13) else []))
+# This fixed release still loses a wake-up; lost_wake_ups.py shows it without the simulator.
+STILL_WRONG = ("aiohttp_connector",)
 # The same seeds fail with both releases. The last test shows that they fail because of the reported bug.
 NOT_TOLD_APART = ("aiohttp_connector",)
 

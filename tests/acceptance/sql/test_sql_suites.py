@@ -29,7 +29,7 @@ def test_only_known_tests_of_cpython_fail(tmp_path: Path) -> None:
     command = [sys.executable, HERE / "cpython_suite.py", "test.test_sqlite3", report]
     subprocess.run(command, cwd=tmp_path, timeout=1800, check=True)
     # Which of these fail depends on the version.
-    unchecked = known_failures(HERE / "cpython_newer.txt") if sys.version_info >= (3, 12) else {}
+    unchecked = known_failures(HERE / "cpython_newer.txt")
     results = json.loads(report.read_text())
     results = {name: ok for name, ok in results.items() if not any(fnmatch(name, one) for one in unchecked)}
     check_results(results, HERE / "cpython.txt", passed_count_min=400)

@@ -21,7 +21,7 @@ from quorate.node.process.provisioning import predecessors_of, write_next_node
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-FRESH = "has systemd\nhas apt\npython 3.11\nfree-kib 50000000\noffered 15\noffered 17\n"
+FRESH = "has systemd\nhas apt\npython 3.14\nfree-kib 50000000\noffered 15\noffered 17\n"
 KEYS = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "se$cret/+ x", "AWS_ENDPOINT_URL": "http://127.0.0.1:9"}
 
 
@@ -72,7 +72,7 @@ def test_a_host_gets_only_its_own_secrets(nodes):
         (FRESH + "port 1538", "port 5432 is in use; if that is the distribution's"),
         (FRESH + "unknown-host b", "cannot resolve the name b"),
         (FRESH + "machine 1", "same machine"),
-        (FRESH.replace("3.11", "3.10"), "needs 3.11"),
+        (FRESH.replace("3.14", "3.13"), "needs 3.14"),
         (FRESH.replace("has systemd", ""), "does not run systemd"),
         (FRESH.replace("has apt", ""), "python3-venv and postgresql-17 yourself"),
         (FRESH.replace("50000000", "500000"), "488 MiB free"),

@@ -1,7 +1,6 @@
 """The checker of the demo refutes wrong books, and `make demo` installs exactly what the demo needs."""
 
 import re
-import sys
 import tomllib
 from importlib import metadata
 from pathlib import Path
@@ -100,7 +99,7 @@ def test_make_demo_installs_what_the_demo_needs():
     needed = required_by([*project["dependencies"], *extras["demo"], *extras["django"], "hatchling", "editables"])
     needed |= required_by([*extras["postgresql"], "psycopg-binary"])
     listed = set(re.search(r"DEMO_PACKAGES :=(.*)", (ROOT / "Makefile").read_text().replace("\\\n", ""))[1].split())
-    assert listed == needed if sys.version_info < (3, 12) else listed >= needed
+    assert listed == needed
 
 
 @pytest.mark.parametrize(

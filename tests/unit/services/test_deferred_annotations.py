@@ -1,4 +1,4 @@
-"""Annotations that name a later class, or one that only type checkers import. From Python 3.14 they need no quotes."""
+"""Annotations that name a later class, or one that only type checkers import. They need no quotes."""
 
 import functools
 import sys
@@ -73,8 +73,7 @@ class Order:
     price: Decimal
 """
 HEADS = {"texts": "from __future__ import annotations"}
-if sys.version_info >= (3, 14):
-    HEADS["deferred"] = ""
+HEADS["deferred"] = ""
 
 
 @pytest.fixture(params=HEADS)

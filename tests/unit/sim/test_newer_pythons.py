@@ -1,10 +1,9 @@
-"""The parts of the standard library that have changed since Python 3.11. `.ci/full` runs these on the newest one."""
+"""The parts of the standard library that change between releases of Python. `.ci/full` runs these on the newest one."""
 
 import asyncio
 import http.client
 import os
 import shutil
-import sys
 import tempfile
 import uuid
 from pathlib import Path
@@ -61,13 +60,11 @@ def test_a_server_closes_its_clients():
     assert on_host(program) == b""
 
 
-if sys.version_info >= (3, 14):
+def test_ordered_uuids_do_not_depend_on_earlier_runs():
+    async def program():
+        return [uuid.uuid7(), uuid.uuid7(), uuid.uuid6(), uuid.uuid6()]
 
-    def test_ordered_uuids_do_not_depend_on_earlier_runs():
-        async def program():
-            return [uuid.uuid7(), uuid.uuid7(), uuid.uuid6(), uuid.uuid6()]
-
-        uuid.uuid7()
-        first = on_host(program)
-        assert first == on_host(program)
-        assert first[0] < first[1]
+    uuid.uuid7()
+    first = on_host(program)
+    assert first == on_host(program)
+    assert first[0] < first[1]

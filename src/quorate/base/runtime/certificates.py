@@ -174,9 +174,8 @@ class Certificates:
 
 def _chain_of(connection: Any) -> list[Certificate]:
     """Return the verified certificates of a peer. A resumed session has only its own."""
-    # `SSLObject` has this method itself only from Python 3.13 on.
-    if chain := connection._sslobj.get_verified_chain():
-        return certificates_in("".join(one.public_bytes() for one in chain).encode())
+    if chain := connection.get_verified_chain():
+        return [parse_certificate(der) for der in chain]
     return [parse_certificate(connection.getpeercert(binary_form=True))]
 
 
@@ -184,7 +183,7 @@ def _expiries_in(file: str) -> list[int]:
     """Return none for a file that is not usable, which the process that needs it reports."""
     try:
         return [certificate.expiry_s for certificate in certificates_in(Path(file).read_bytes())] if file else []
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return []
 
 

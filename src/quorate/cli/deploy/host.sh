@@ -4,9 +4,12 @@
 set -eu
 here=$(dirname "$0")
 . "$here/variables"
-export PATH="$PATH:/usr/sbin:/sbin" LC_ALL=C DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+export PATH="$PATH:/usr/local/bin:/usr/sbin:/sbin" LC_ALL=C DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
 umask 022
 cd /
+# One dependency has no wheel for Python 3.15 yet, and a host compiles nothing.
+PYTHON=$(command -v python3.14 || echo python3)
+export PYTHON
 unit=quorate-node@$node.service
 # The checksums of the files that this script has installed, as sha256sum prints them.
 record=/etc/quorate/.deployed
@@ -17,8 +20,8 @@ examine() {
   echo "machine $(hostname) $(cat /etc/machine-id /proc/sys/kernel/random/boot_id 2>/dev/null | tr -d '\n')"
   [ ! -d /run/systemd/system ] || echo "has systemd"
   ! command -v apt-get >/dev/null || echo "has apt"
-  python3 -c 'import sys; print("python %d.%d" % sys.version_info[:2])' 2>/dev/null || true
-  if python3 -c 'import ensurepip' 2>/dev/null; then echo "has venv"; else needs_packages=yes; fi
+  "$PYTHON" -c 'import sys; print("python %d.%d" % sys.version_info[:2])' 2>/dev/null || true
+  if "$PYTHON" -c 'import ensurepip' 2>/dev/null; then echo "has venv"; else needs_packages=yes; fi
   ! id quorate >/dev/null 2>&1 || echo "has user"
   [ ! -e "$program/.complete" ] || echo "has program"
   [ ! -e /opt/quorate ] || [ -L /opt/quorate ] || echo "has fixed-program"

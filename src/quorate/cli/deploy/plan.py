@@ -10,7 +10,7 @@ from quorate.node.process.local_configs import UNFINISHED_RESTORE
 from quorate.postgresql.versions import SUPPORTED_VERSIONS
 from quorate.version import __version__
 
-_PYTHON_MIN: Final = (3, 11)
+_PYTHON_MIN: Final = (3, 14)
 _FREE_BYTES_MIN: Final = 2 << 30
 _MORE_VERSIONS: Final = "add PostgreSQL's own repository (apt.postgresql.org) for other versions"
 
@@ -135,7 +135,7 @@ def _of_system(wanted: Wanted, found: Found, versions: set[int]) -> Iterator[str
         yield "it does not run systemd; start the node by other means, as the page on deployment describes"
     python = found.text("python") or found.text("offered-python")
     if python and tuple(map(int, python.split("."))) < _PYTHON_MIN:
-        yield f"its python3 has version {python}, but Quorate needs 3.11; use Debian 12, Ubuntu 24.04 or later"
+        yield f"its python3 has version {python}, but Quorate needs 3.14; install that as /usr/local/bin/python3.14"
     if (packages := changes_of(wanted, found, versions).packages) and not found.has("apt"):
         yield f"it is neither Debian nor Ubuntu, so install the equivalent of {' and '.join(packages)} yourself"
     offered = found.versions("offered")

@@ -1,13 +1,8 @@
 """Compresses the objects of a repository. Other threads run meanwhile."""
 
-import sys
 import zlib
+from compression import zstd
 from typing import Final
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 # On pages of tables, higher levels save little more, and take much longer.
 LEVEL: Final = 1

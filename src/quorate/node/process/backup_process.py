@@ -233,7 +233,7 @@ async def _serve(
 
     while True:
         try:
-            async with asyncio.timeout(_SILENCE_S_MAX):  # `wait_for` can lose a cancellation in Python 3.11
+            async with asyncio.timeout(_SILENCE_S_MAX):
                 message = await next_message(reader)
         except TimeoutError:
             raise Stopped(f"the repository has not answered for {_SILENCE_S_MAX} s") from None

@@ -10,8 +10,8 @@ during which all members have the same cluster format.
 import hashlib
 import os
 import shutil
-import sys
 from collections.abc import Callable, Mapping
+from compression import zstd
 from pathlib import Path
 from typing import Final
 
@@ -27,11 +27,6 @@ from quorate.postgresql.supervisor.conversion import Converter
 from quorate.postgresql.supervisor.home import control_in, system_id_in
 from quorate.postgresql.supervisor.skeleton import relation_of
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, end_of_wal, segment_name
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 _PIECE_BYTES: Final = 1 << 20
 

@@ -42,8 +42,7 @@ def _wait_for(incarnation: HostProcess, lock: Any, timeout_s: float | None) -> b
     """Block until a lock is free. A global lock that a crashed process held is free, as in a new process."""
 
     def is_free() -> bool:
-        # Before Python 3.14 an RLock has no method `locked`.
-        return not lock.locked() if type(lock) is _thread.LockType else repr(lock).startswith("<unlocked")
+        return not lock.locked()
 
     holder = _holders.get(lock)
     if holder is not None and holder.state == DEAD and incarnation.is_alive:

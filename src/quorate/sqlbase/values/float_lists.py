@@ -7,7 +7,7 @@ from quorate.sqlbase.values.signatures import IMPLEMENTATIONS, function
 
 
 @function(role="aggregate", is_strict=False, is_storable=False)
-class _Floats(array):  # type: ignore[type-arg]  # Python 3.11 cannot subscript it
+class _Floats(array[float]):
     """Collects numbers without running Python code for each. It takes no NULL."""
 
     def __new__(cls) -> Self:
