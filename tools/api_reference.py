@@ -69,7 +69,7 @@ def signature(name: str, value: Any, *, is_method: bool = False) -> str:
     """Return a call with its types and defaults."""
     try:
         found = inspect.signature(value)
-    except (TypeError, ValueError, NameError):  # built in, or a Struct with a type that only checkers import
+    except TypeError, ValueError, NameError:  # built in, or a Struct with a type that only checkers import
         return name
     parameters = list(found.parameters.values())[is_method:]
     found = found.replace(parameters=parameters)

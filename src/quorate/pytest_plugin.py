@@ -219,7 +219,7 @@ def _is_first(file: Path, seed: int) -> bool:
 def _seed_in(file: Path) -> int | None:
     try:
         return int(file.read_text("utf-8"))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         # Missing, or not completely written yet.
         return None
 

@@ -70,7 +70,7 @@ class RealNode:
             with urllib.request.urlopen(f"http://{self.http}/status", timeout=2) as answer:
                 found: dict[str, Any] = json.load(answer)["node"]
                 return found
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def text(self) -> str:

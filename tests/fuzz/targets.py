@@ -136,7 +136,7 @@ def protobuf(data):
     shape = SHAPES[sum(data[:1]) % len(SHAPES)]
     try:
         message = Decoder().protobuf(shape, data[1:])
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return None
     assert Decoder().protobuf(shape, to_protobuf(message)) == message
     return True
@@ -197,7 +197,7 @@ def calls_by_h2(data):
     """Return stream → headers, body and whether it is complete, as h2 reads them; None if h2 refuses the input."""
     try:
         events = h2_side(is_client=False).receive_data(PREFACE + data)
-    except (h2.exceptions.H2Error, ValueError, IndexError):
+    except h2.exceptions.H2Error, ValueError, IndexError:
         return None
     calls = {}
     for event in events:

@@ -38,7 +38,7 @@ def check(data: bytes) -> None:
         disk.open(NAME, create=True).write(0, data)
         try:
             wal = await _opened(disk)
-        except (Corrupt, ForeignData):
+        except Corrupt, ForeignData:
             return
         found = [record for _ordinal, record in wal.recovered(GroupId(1))]
         assert found == RECORDS[: len(found)]

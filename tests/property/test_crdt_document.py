@@ -15,7 +15,7 @@ def change(document: Document, step: tuple) -> object:
     what, path, value = step
     try:
         return document.delete(path) if what == "delete" else getattr(document, what)(path, value)
-    except (NotPresent, BadPosition):
+    except NotPresent, BadPosition:
         return None
 
 

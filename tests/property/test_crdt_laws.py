@@ -42,7 +42,7 @@ def tolerant(change: Callable) -> Callable:
     def done(replica: object, argument: object) -> object:
         try:
             return change(replica, argument)
-        except (NotPresent, NotEnoughRights):
+        except NotPresent, NotEnoughRights:
             return None
 
     return done

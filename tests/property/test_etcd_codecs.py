@@ -15,7 +15,7 @@ from tests.searches import search
 def outcome(decode, block):
     try:
         return decode(block)
-    except (ValueError, IndexError, hpack.HPACKError):
+    except ValueError, IndexError, hpack.HPACKError:
         return None
 
 

@@ -113,7 +113,7 @@ def recover(timeline, point):
 def outcome_of(work):
     try:
         return work()
-    except (Corrupt, UsageError):
+    except Corrupt, UsageError:
         return None
 
 

@@ -58,7 +58,7 @@ async def administer(world: World, cluster: SimCluster, *words: str) -> None:
                 async with asyncio.timeout(20):
                     await connection.request([word.encode() for word in ("QUORATE.MEMBERS", *words)])
                 return
-            except (QuorateError, TimeoutError, OSError):
+            except QuorateError, TimeoutError, OSError:
                 pass
         await asyncio.sleep(0.5)
     raise AssertionError(f"{words} was never done")

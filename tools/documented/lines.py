@@ -20,7 +20,7 @@ def describe(name: str, value: Any, *, skipped: int = 0) -> str:
         return f"python {name}"
     try:
         found = list(inspect.signature(value).parameters.values())[skipped:]
-    except (TypeError, ValueError, NameError):  # built in, or a Struct with a type that only checkers import
+    except TypeError, ValueError, NameError:  # built in, or a Struct with a type that only checkers import
         return f"python {name}(...)"
     bare = [Parameter(one.name, one.kind, default=one.empty if one.default is one.empty else ...) for one in found]
     text = str(inspect.Signature(bare)).replace("=Ellipsis", "=")

@@ -61,6 +61,6 @@ def connection_options(url: str) -> dict[str, Any]:
             parse, expected = _PARSERS[key]
             try:
                 options["isolation" if key == "isolation_level" else key] = parse(text)
-            except (ValueError, UsageError):
+            except ValueError, UsageError:
                 raise UsageError(f"{key} in the URL has the invalid value {text!r}; expected {expected}") from None
     return options

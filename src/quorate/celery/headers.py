@@ -22,7 +22,7 @@ EARLY_S_MAX: Final = 1.0
 def _eta_of(message: dict[str, Any]) -> datetime | None:
     try:
         return datetime.fromisoformat(message["headers"].get("eta") or "")
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
 
 
@@ -56,5 +56,5 @@ def read_content(content: str) -> dict[str, Any]:
     try:
         message = json.loads(content)
         return {**message, "headers": dict(message["headers"]), "properties": dict(message["properties"])}
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return {"headers": {}, "properties": {}}

@@ -55,7 +55,7 @@ class Inbox:
             self._reader.settimeout(left_s)
             try:
                 self._reader.recv(4096)
-            except (TimeoutError, BlockingIOError):
+            except TimeoutError, BlockingIOError:
                 return False
             self._is_ringing = False
             if self._broadcasts or self._messages:

@@ -70,7 +70,7 @@ def _blocked_s_max(visibility_timeout: Any) -> float:
     """Return the time for which Redis would leave a task with its worker. No value is refused."""
     try:
         return max(0.0, min(float(visibility_timeout), sys.float_info.max))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return _VISIBILITY_S
 
 

@@ -65,7 +65,7 @@ class StartRequests:
                 socket.send_fds(self._sender, [msgspec.msgpack.encode(permit)], [other_end.fileno()])
                 own_end.settimeout(_ANSWER_S_MAX)
                 return StartAnswer(own_end.recv(1))
-        except (OSError, ValueError):  # also if the consumer has closed the socket without an answer
+        except OSError, ValueError:  # also if the consumer has closed the socket without an answer
             return StartAnswer.UNKNOWN
 
     def _receive(self, decide: RequestStart) -> None:

@@ -161,7 +161,7 @@ def prepare_task(task: Any) -> bool:
         try:
             crashes.require_few_crashes(execution.crash_count)
             result = caller(execution, functools.partial(function, *args, **options))
-        except (Retry, Ignore):  # its successor is a new message, which is not checked
+        except Retry, Ignore:  # its successor is a new message, which is not checked
             execution.chord_error = chords.describe_lost_chord(execution, task)
             raise
         except Reject:  # no callback follows, so what its signals publish is not repeated by the next run

@@ -201,6 +201,6 @@ def parse_time(text: str | None) -> int | None:
     try:
         moment = _EPOCH + timedelta(microseconds=int(iso)) if iso.isdigit() else datetime.fromisoformat(iso)
         return (moment - _EPOCH) // timedelta(microseconds=1)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         advice = "; write the zone as UTC or as an offset such as +02" if local and zone.isalpha() else ""
         raise UsageError(f"expected {TIME}, got {text!r}{advice}") from None

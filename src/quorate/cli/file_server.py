@@ -87,7 +87,7 @@ class FileServer:
                 head = await anext(parts := self._parts(request))
         except FileNotFoundError:
             yield _refusal(HTTPStatus.NOT_FOUND)
-        except (QuorateError, Replaced):
+        except QuorateError, Replaced:
             yield _refusal(HTTPStatus.SERVICE_UNAVAILABLE, ("Retry-After", "5"))
         else:
             yield head

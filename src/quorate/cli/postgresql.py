@@ -130,7 +130,7 @@ def create(
                 for wanted in extensions:
                     statement = f"CREATE EXTENSION IF NOT EXISTS {quoted_name(wanted)} CASCADE"
                     inside.rows(f"SET search_path = public; {statement}")
-        except (SqlFailed, Unreachable):
+        except SqlFailed, Unreachable:
             with contextlib.suppress(SqlFailed):  # so that the command can be repeated
                 session.rows(f"DROP DATABASE IF EXISTS {quoted_name(name)} WITH (FORCE)")
                 if password:

@@ -29,7 +29,7 @@ def is_in_ranges(db: api.SyncDatabase, name: str) -> bool:
     """Return whether a name is that of a keyspace in ranges which this user may use."""
     try:
         db.ranges(name).ranges()
-    except (Denied, Refused, UsageError):
+    except Denied, Refused, UsageError:
         return False
     return True
 

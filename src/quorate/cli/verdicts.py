@@ -79,7 +79,7 @@ def judging(statuses: Statuses) -> Iterator[None]:
         finally:
             if sys.stdout is not None:
                 sys.stdout.flush()
-    except (typer.Exit, KeyboardInterrupt):
+    except typer.Exit, KeyboardInterrupt:
         raise
     except typer.TyperException as cause:
         cause.exit_code = statuses.usage

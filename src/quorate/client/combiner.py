@@ -127,7 +127,7 @@ class Combiner:
         if len(commands) > 1:
             try:
                 return kind.split(commands, await self._send(kind.join(commands), kind))
-            except (Unreachable, NotLeader, Overloaded):
+            except Unreachable, NotLeader, Overloaded:
                 raise  # the executor has used up its time
             except DefiniteError as error:
                 if isinstance(error, Refused):

@@ -201,7 +201,7 @@ class Lock:
             self._choose_holder()
         try:
             epoch, ends_at = await self._obtain_in_time()
-        except (Exception, asyncio.CancelledError):  # not GeneratorExit: then no loop could run the release
+        except Exception, asyncio.CancelledError:  # not GeneratorExit: then no loop could run the release
             self._release_later()
             raise
         if not epoch:

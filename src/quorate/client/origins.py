@@ -124,5 +124,5 @@ def _changes_known_fields(kind: Any, plain: bytes, merged: bytes) -> bool:
         return False
     try:
         return _to_json(payloads.decode(plain, kind, "a value")) != _to_json(payloads.decode(merged, kind, "a value"))
-    except (BadPayload, UsageError):
+    except BadPayload, UsageError:
         return True

@@ -220,7 +220,7 @@ class RemoteExecutor:
             session = _Session()
         try:
             reply = await self._write_once(session, args, key, deadline)
-        except (Conflict, Fenced, QueueFull):  # replies of the state machine
+        except Conflict, Fenced, QueueFull:  # replies of the state machine
             idle.append(session)
             raise
         idle.append(session)  # after other errors it is not used again, because its request may still arrive
@@ -504,7 +504,7 @@ class RemoteExecutor:
             hint = "a valid client certificate" if self._tls else "TLS (give `authority`)"
             why = f"it may need {hint}, or not be a Redis port"
             raise Unreachable(f"{address} closed the connection; {why}; nothing was sent") from None
-        except (TimeoutError, IndefiniteError):  # only the login was sent
+        except TimeoutError, IndefiniteError:  # only the login was sent
             raise Unreachable(f"no answer from {address} during {attempt.step.value}; nothing was sent") from None
         if self._is_closed:
             connection.close()

@@ -77,6 +77,6 @@ class SlowNodeWatch:
                 await connection.request([b"QUORATE.PROBE"])
         except TimeoutError:
             pass
-        except (Unreachable, IndefiniteError):
+        except Unreachable, IndefiniteError:
             return math.inf
         return self._clock.now() - began_at

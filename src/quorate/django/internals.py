@@ -205,7 +205,7 @@ def add_functions_of_sqlite(database: object) -> None:
     name = "django.db.backends.sqlite3._functions:register"
     try:
         register = pkgutil.resolve_name(name)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         raise _unsupported(name) from None
     register(database)
 

@@ -28,7 +28,7 @@ def maybe_defer_imports(package: str) -> bool:
     module: Any = sys.modules[package]
     try:
         nodes = ast.parse(_source_of(module.__spec__)).body
-    except (AttributeError, ImportError, OSError, TypeError):
+    except AttributeError, ImportError, OSError, TypeError:
         return False
     origins = {}
     for node in nodes:

@@ -429,6 +429,6 @@ def read_message(file: IO[bytes]) -> Message | None:
     try:
         (size_bytes,) = HEADER.unpack(file.read(HEADER.size))
         data = file.read(size_bytes)
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return None
     return decode_message(data) if len(data) == size_bytes else None

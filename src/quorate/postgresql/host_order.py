@@ -116,7 +116,7 @@ def addresses_of(host: str) -> list[str]:
     """Look a name up; return no address if that fails."""
     try:
         answers = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
     return list(dict.fromkeys(str(place[0]) for *_, place in answers))[:_ADDRESS_COUNT_MAX]
 

@@ -50,7 +50,7 @@ def is_stored_form(stored: str, password: str) -> bool:
     """Return whether `stored_password` could have returned a text for a password."""
     try:
         salt = base64.b64decode(stored.split("$")[1].partition(":")[2])
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return False
     return stored == _stored_form(password, salt)
 

@@ -31,7 +31,7 @@ def _version_of(programs: Programs) -> int:
     """Return 0 if its server does not run."""
     try:
         match = re.search(r"\(PostgreSQL\) (\d+)", programs.run("postgres", "--version"))
-    except (UsageError, OSError):
+    except UsageError, OSError:
         return 0
     return int(match[1]) if match else 0
 

@@ -70,5 +70,5 @@ def _content_of(signed: re.Match[str]) -> str:
         if text.startswith("."):
             data = zlib.decompress(data)
         return json.dumps(decoded(data) if data.startswith(_PICKLE_STARTS) else json.loads(data), default=str)
-    except (ValueError, TypeError, zlib.error):
+    except ValueError, TypeError, zlib.error:
         return f"{text}:signed"

@@ -47,9 +47,9 @@ def retry_after(error: Exception) -> float:
     hint: Any = getattr(error, "retry_after", None) or headers.get("Retry-After") or 0
     try:
         return max(0.0, float(hint))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         pass
     try:
         return max(0.0, (parsedate_to_datetime(hint) - parsedate_to_datetime(headers["Date"])).total_seconds())
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return 0.0

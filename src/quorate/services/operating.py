@@ -86,7 +86,7 @@ async def _refuse_part_of_group(queue: Queue, job_id: int) -> None:
     try:
         message = decode_celery_message(payload)
         group_id = json.loads(message.content)["headers"].get("group")
-    except (ValueError, KeyError):  # it is damaged, and never runs
+    except ValueError, KeyError:  # it is damaged, and never runs
         return
     if group_id:
         raise Refused(

@@ -58,7 +58,7 @@ class ClusterRate:
                     reply = await self._db.execute(
                         "QUORATE.THROTTLE", bucket, self._token_ns, self._burst, cost, wait_ms
                     )
-            except (Refused, WrongType):
+            except Refused, WrongType:
                 raise
             except (OperationError, TimeoutError) as cause:
                 # A short deadline must not be a way around the limit.

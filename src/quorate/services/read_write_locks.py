@@ -50,7 +50,7 @@ async def wait_for_end(db: Database, name: bytes, epoch: int, limit_s: float) ->
                             return
     except Fenced:
         pass  # it has already ended
-    except (ConnectionLost, DiskFull, Refused):
+    except ConnectionLost, DiskFull, Refused:
         # A lock must also work on a full disk, and for a user who has the right to its name only.
         await asyncio.sleep(_POLL_S)
 

@@ -34,7 +34,7 @@ def _part(text: str, what: str) -> bytes:
     try:
         if b"\0" not in (data := text.encode()):
             return data
-    except (AttributeError, UnicodeError):
+    except AttributeError, UnicodeError:
         pass
     raise UsageError(f"{what} must be valid text without the character NUL, got {text!r}")
 

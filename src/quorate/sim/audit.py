@@ -186,5 +186,5 @@ def _unsteady(node: ast.AST) -> str | None:
 def _tree(path: str) -> ast.Module | None:
     try:
         return ast.parse(Path(path).read_text(encoding="utf-8"))
-    except (OSError, SyntaxError):
+    except OSError, SyntaxError:
         return None

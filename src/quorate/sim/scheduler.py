@@ -273,7 +273,7 @@ class Scheduler:
                     handle._context.run(callback, *handle._args)
             except Killed:
                 pass
-            except (KeyboardInterrupt, SystemExit):
+            except KeyboardInterrupt, SystemExit:
                 raise
             except BaseException as error:  # noqa: BLE001  any exception of a program fails the run, not the loop
                 self.errors.append(error)

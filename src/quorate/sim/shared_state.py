@@ -109,7 +109,7 @@ def _lines(path: str, name: str) -> Iterator[tuple[int, int]]:
     yield 4, 1
     try:
         tree = ast.parse(Path(path).read_bytes())
-    except (OSError, SyntaxError):
+    except OSError, SyntaxError:
         return
     scopes: list[Any] = [tree]
     for scope in scopes:

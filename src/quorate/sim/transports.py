@@ -169,7 +169,7 @@ class SimTransport(asyncio.Transport):
                 self._is_reading = False
                 if not self._protocol.eof_received():
                     self.close()
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             raise
         except BaseException as error:  # noqa: BLE001  as asyncio: a protocol that raises loses its connection
             self._fatal(error, "Fatal error: a protocol's callback failed.")

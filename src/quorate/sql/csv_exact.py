@@ -149,7 +149,7 @@ def input_text(kind: str, text: str) -> str:
     if kind.endswith("[]") and text.startswith("["):
         try:
             return _array_text(kind.removesuffix("[]"), json.loads(text, parse_int=Numeral, parse_float=Numeral))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return text  # the database reports it
     return text
 

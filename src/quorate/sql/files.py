@@ -189,7 +189,7 @@ def _opened(stack: ExitStack, path: Path) -> apsw.Connection:
     source.set_busy_timeout(_LOCK_TIMEOUT_MS)
     try:
         source.pragma("schema_version")
-    except (apsw.ReadOnlyError, apsw.CantOpenError):
+    except apsw.ReadOnlyError, apsw.CantOpenError:
         # In WAL mode, even a reader creates files beside the database. Without a log, no program has it open.
         if any(Path(f"{path.resolve()}{suffix}").exists() for suffix in ("-wal", "-journal")):
             raise

@@ -144,7 +144,7 @@ async def visit_often(directory: Path) -> None:
     for _ in range(3):
         try:
             await asyncio.wait_for(visit(directory), 5)
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             continue
 
 

@@ -24,7 +24,7 @@ def repeat(request):
     while True:
         try:
             request()
-        except (OperationalError, django.db.InterfaceError):
+        except OperationalError, django.db.InterfaceError:
             connection.close()
         time.sleep(random.uniform(0, 0.4))
 

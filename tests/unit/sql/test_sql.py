@@ -59,9 +59,9 @@ def auto(shop):
 def outcome(connection, text, values=()):
     try:
         cursor = connection.execute(text, values)
-    except (sql.IntegrityError, apsw.ConstraintError):
+    except sql.IntegrityError, apsw.ConstraintError:
         return "constraint"
-    except (sql.ProgrammingError, apsw.SQLError):
+    except sql.ProgrammingError, apsw.SQLError:
         return "invalid"
     if text.startswith(("INSERT", "REPLACE", "UPDATE", "DELETE")):
         return cursor.rowcount if isinstance(cursor, sql.Cursor) else connection.changes()

@@ -29,7 +29,7 @@ def commits(request, db, name, two):
                 two[1].execute(change)
                 if request.param != "joined reader":
                     sql.execute("INSERT INTO t VALUES (10, 0)")
-        except (quorate.sql.SerializationFailure, Conflict):
+        except quorate.sql.SerializationFailure, Conflict:
             return False
         return True
 

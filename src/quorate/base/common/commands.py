@@ -88,7 +88,7 @@ def transaction_body(args: list[bytes]) -> TransactionBody | None:
     try:
         # Routing and permissions must see the commands of every body that a store of any format would run.
         return TRANSACTIONS.decode(args[1], store_format=1)
-    except (Malformed, IndexError):
+    except Malformed, IndexError:
         return None
 
 

@@ -66,5 +66,5 @@ def hexadecimal(text: bytes) -> float:
         return float("nan")
     try:
         return float.fromhex(text.decode("ascii"))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return float("nan")

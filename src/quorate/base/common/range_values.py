@@ -67,7 +67,7 @@ def term_of(stored: bytes | None, field: str) -> bytes:
                 return b""
             found = _unmarked(found[name])
         return encode_ordered([None if isinstance(found, list | dict) else found])
-    except (msgspec.DecodeError, ValueError, OverflowError):
+    except msgspec.DecodeError, ValueError, OverflowError:
         return encode_ordered([None])
 
 

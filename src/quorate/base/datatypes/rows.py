@@ -118,7 +118,7 @@ def is_valid(stored: bytes | None, key: bytes = b"") -> bool:
         if value[:1] != COLLECTION or type_name(value) in ("string", "page"):
             return value[:1] == STRING
         return _is_collection(decode(stored).value)
-    except (Corrupt, IndexError):
+    except Corrupt, IndexError:
         return False
 
 

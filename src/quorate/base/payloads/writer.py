@@ -114,7 +114,7 @@ def _encode_plain(value: object, shape: Shape) -> bytes | None:
         is_doubtful = b"null" in data and _find_non_finite(_pack(value))
         if _find_time(data):  # marshal raises ValueError unless all of them are only text
             marshal.dumps(msgspec.to_builtins(value, builtin_types=(datetime, time)))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return None
     return None if is_doubtful or _has_long_integer(data) else data
 
@@ -301,14 +301,14 @@ def _replace_fields(tree: Any, fields: dict[str, Any], shape: Shape) -> Any:
 def _validate(cls: Any, data: bytes) -> Any:
     try:
         return cls.model_validate_json(data)
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         return None
 
 
 def _read_back(tree: Any, shape: Shape) -> Any:
     try:
         return Reader().read(tree, shape)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None
 
 

@@ -62,7 +62,7 @@ def revoke(directory: Path, names: Sequence[str]) -> None:
         found = [one for one in _certificates(directory / f"{name}.pem") if one != authority]
         try:
             found[0].verify_directly_issued_by(authority)
-        except (IndexError, ValueError, InvalidSignature):
+        except IndexError, ValueError, InvalidSignature:
             raise UsageError(f"{directory / name}.pem is not a certificate of ca.key; nothing was revoked") from None
         for one in (found[0], *_certificates(directory / "ca.renewed")):
             if one.public_key() == found[0].public_key():
@@ -112,7 +112,7 @@ def _lists(directory: Path) -> list[x509.CertificateRevocationList]:
 def _certificates(path: Path) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(plain_pem(path))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return []
 
 
@@ -149,7 +149,7 @@ def _new_key(path: Path) -> ec.EllipticCurvePrivateKey:
 def _read_key(path: Path) -> ec.EllipticCurvePrivateKey:
     try:
         key = load_pem_private_key(plain_pem(path), None)
-    except (FileNotFoundError, ValueError, TypeError):
+    except FileNotFoundError, ValueError, TypeError:
         key = None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise UsageError(f"{path} is missing or not a key of `quorate security certs`; use an empty directory")

@@ -167,7 +167,7 @@ class RealDisk:
     def _is_lost(self, name: str) -> bool:
         try:
             status = (self.directory / name).stat()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return True
         known = self._known[name]
         return not os.path.samestat(status, known.status) or status.st_size < known.size_bytes

@@ -459,7 +459,7 @@ def first_ephemeral_port() -> int:
     """Return a port below which the kernel takes none for outgoing connections. Those of macOS begin at 49,152."""
     try:
         return int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text(encoding="ascii").split()[0])
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 32_768
 
 
@@ -490,7 +490,7 @@ def has_connection(process_ids: list[int], local_port: int) -> bool:
         return any(f":{local_port}->" in line for line in lines)
     try:
         inodes = list(_ask_kernel(local_port))
-    except (OSError, AttributeError):  # the latter where there is no netlink
+    except OSError, AttributeError:  # the latter where there is no netlink
         inodes = list(_read_table(local_port))
     wanted = {f"socket:[{inode}]" for inode in inodes}
     return any(wanted & _links(Path(f"/proc/{one}/fd")) for one in process_ids)
@@ -505,7 +505,7 @@ def connected_process(process_ids: Iterable[int], local: tuple[str, int], remote
         return next((process_id for process_id in process_ids if has_connection([process_id], local[1])), None)
     try:
         inodes = [_inode_of_connection(local, remote)]
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         inodes = list(_read_table(local[1]))
     if not (wanted := {f"socket:[{inode}]" for inode in inodes if inode}):  # it has been closed
         return None

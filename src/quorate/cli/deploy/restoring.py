@@ -98,7 +98,7 @@ def _require_no_service(addresses: list[str], access: Access) -> None:
     def has_leader(address: str) -> bool:
         try:
             answer = access._replace(at=address).ask(b"STATUS", timeout=KNOCK_TIMEOUT_S)
-        except (Unreachable, IndefiniteError):
+        except Unreachable, IndefiniteError:
             return False
         return json.loads(answer)["leader"] is not None
 

@@ -44,7 +44,7 @@ class TypedOperations(internals.OperationHooks):
         """Return a statement for the log, also one that has failed because of its parameters."""
         try:
             return str(cursor.mogrify(*(cursor.last or (sql, params))))
-        except (sqlite3.Error, self.connection.Database.Error, LookupError, TypeError, ValueError):
+        except sqlite3.Error, self.connection.Database.Error, LookupError, TypeError, ValueError:
             return sql
 
 

@@ -113,7 +113,7 @@ class _Trial:
         except sqlite3.Error as error:
             message = (checks.Error if code[0] == "E" else checks.Warning)(str(error), obj=place, id=f"quorate.{code}")
             self._found += [message] * (message not in self._found)
-        except (FieldError, FieldDoesNotExist):  # Django's own checks report it
+        except FieldError, FieldDoesNotExist:  # Django's own checks report it
             pass
 
     def _run(self, script: str, *further_findings: str) -> None:

@@ -27,7 +27,7 @@ def _kind_at(function: Callable[..., Any], skipped_count: int, place: str) -> An
             args, kwargs = ((), {place[1:]: 0}) if is_keyword else (range(skipped_count + int(place) + 1), {})
             *_, name = signature.bind_partial(*args, **kwargs).arguments
         return hint_of(function, name)
-    except (TypeError, NameError):  # it has no such parameter, or only type checkers import the class
+    except TypeError, NameError:  # it has no such parameter, or only type checkers import the class
         return Any
 
 

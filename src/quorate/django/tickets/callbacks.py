@@ -160,7 +160,7 @@ def _calls_of(function: types.FunctionType) -> list[MethodCall]:
     try:
         cells = tuple(types.CellType(_StandIn(cell.cell_contents, calls)) for cell in function.__closure__ or ())
         types.FunctionType(code, names, None, defaults, cells)()
-    except (_UnprovedError, ArithmeticError, AttributeError, LookupError, NameError, TypeError, ValueError):
+    except _UnprovedError, ArithmeticError, AttributeError, LookupError, NameError, TypeError, ValueError:
         return []
     return calls
 

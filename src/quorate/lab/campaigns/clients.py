@@ -118,10 +118,10 @@ async def do_chores(env: Env, cluster: SimCluster, rng: random.Random, stop_at_n
                 async with asyncio.timeout(1.0):
                     try:
                         await connection.request(draw_chore(rng, large_values=large_values))
-                    except (errors.DefiniteError, errors.UsageError):
+                    except errors.DefiniteError, errors.UsageError:
                         await asyncio.sleep(0.02)
                 await asyncio.sleep(rng.randrange(1_000, 20_000) * MICROSECOND / SECOND)
-        except (errors.QuorateError, OSError):
+        except errors.QuorateError, OSError:
             await asyncio.sleep(0.1)
         finally:
             if connection is not None:

@@ -41,7 +41,7 @@ class Exercise:
             try:
                 async with asyncio.timeout(ATTEMPT_TIMEOUT_S):
                     connection = await self.connect(self.rng.choice(addresses))
-            except (errors.QuorateError, OSError):
+            except errors.QuorateError, OSError:
                 await asyncio.sleep(0.1)
                 continue
             for _ in range(self.rng.randrange(5, 40)):

@@ -124,7 +124,7 @@ class Liar(Machine):
         persisted_count = copy.persisted_count
         try:
             effects = copy.machine.step(event, now=self.now)
-        except (AssertionError, LookupError):  # it may get answers to messages that it never sent
+        except AssertionError, LookupError:  # it may get answers to messages that it never sent
             effects, copy.machine._effects = copy.machine._effects, []
         for effect in effects:
             match effect:

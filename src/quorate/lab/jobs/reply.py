@@ -60,7 +60,7 @@ def perform(job: Job) -> Answer:
         return Returned(msgspec.Raw(msgspec.json.encode(result)))
     except QuorateError as cause:
         return Raised(f"{cause.code.lower()}: {cause}")
-    except (Exception, SystemExit):  # noqa: BLE001  # every error is an answer
+    except Exception, SystemExit:  # noqa: BLE001  # every error is an answer
         return Raised(traceback.format_exc())
 
 

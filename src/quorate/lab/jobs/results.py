@@ -92,7 +92,7 @@ class Results:
     def _index_line(self, data: bytes) -> bool:
         try:
             line = msgspec.json.decode(data, type=Line)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return False
         if line.result:
             self._places[line.address] = (self._end, len(data))

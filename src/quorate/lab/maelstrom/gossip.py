@@ -174,7 +174,7 @@ class GossipNode:
     def _on_gossip(self, message: Message) -> list[Message]:
         try:
             delta: Any = self._kind.from_bytes(base64.b64decode(message.body["data"], validate=True))
-        except (Undecodable, KeyError, TypeError, ValueError, binascii.Error):
+        except Undecodable, KeyError, TypeError, ValueError, binascii.Error:
             return []
         peer = self._peers.get(message.src)
         if peer is None:

@@ -303,7 +303,7 @@ class RaftNode(Shell[Raft]):
         sender = self._nodes.get(message.src)
         try:
             heard = MESSAGES.decode(base64.b64decode(message.body["data"], validate=True))
-        except (Malformed, KeyError, TypeError, ValueError, binascii.Error):
+        except Malformed, KeyError, TypeError, ValueError, binascii.Error:
             return
         if sender is not None:
             self.take(Received(sender, heard))

@@ -322,7 +322,7 @@ class Archiver:
             return
         try:
             loss = await in_thread(find_loss, self._repository, self.promised_us if self.postgresql_id else None)
-        except (OSError, UsageError):
+        except OSError, UsageError:
             self._since_idle_round.forget()  # the next round reports an absent repository
             self._since_check.forget()
             return

@@ -104,7 +104,7 @@ class Ownership:
                         await self.renew(source, cluster)
                 except Fenced:
                     raise
-                except (OperationError, OSError):  # the archiver meets and reports the same
+                except OperationError, OSError:  # the archiver meets and reports the same
                     await asyncio.sleep(_WATCH_INTERVAL_S)
 
     async def confirm(self, source: Source, cluster: exports.Description) -> None:
@@ -219,7 +219,7 @@ def _was_renamed(old: exports.Place, new: exports.Place) -> bool:
         return False
     try:
         return read_identity(Path(old.data)) is None or Path(old.data).samefile(new.data)
-    except (OSError, ForeignData):
+    except OSError, ForeignData:
         return False
 
 

@@ -125,7 +125,7 @@ def _left_over(repository: Repository, newest: Backup, kept: list[int]) -> list[
     unnamed = repository.blocks_of(number).keys() - newest.blocks.keys()
     try:
         return sorted(unnamed - repository.backup(number).blocks.keys())
-    except (Corrupt, Unreadable, UsageError):  # they go when that backup expires
+    except Corrupt, Unreadable, UsageError:  # they go when that backup expires
         return []
 
 

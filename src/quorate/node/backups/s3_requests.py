@@ -140,7 +140,7 @@ def _profile() -> dict[str, Any]:
         path = Path(os.environ.get(variable, f"~/.aws/{usual}")).expanduser()
         try:
             files.read(path, encoding="utf-8")
-        except (configparser.Error, UnicodeError):
+        except configparser.Error, UnicodeError:
             raise UsageError(f"{path} is not a valid file of profiles") from None  # the cause may quote a secret
     settings: dict[str, str] = {}
     for section in filter(files.has_section, (f"profile {name}", name)):

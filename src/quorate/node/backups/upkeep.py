@@ -81,7 +81,7 @@ class SpanReporter:
                     if (found := spans.result()) is not None:
                         await source.on_any(partial(_tell, source, _newest_of(found)))
                         await _tell_log_gaps(repository, source, spans, numbers)
-                except (QuorateError, OSError):  # the archiver meets and reports the same, or the node is older
+                except QuorateError, OSError:  # the archiver meets and reports the same, or the node is older
                     await asyncio.sleep(_RETRY_S)
                     self.is_wanted.set()
 

@@ -119,5 +119,5 @@ def _ask(config: Config, path: str, token: str = "") -> tuple[bool, str]:
             connection.request("GET", path, headers={"Authorization": f"Bearer {token}".encode()} if token else {})
             answer = connection.getresponse()
             return answer.status == 200, answer.read().decode(errors="replace").strip()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False, "it does not answer"

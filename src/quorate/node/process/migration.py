@@ -46,7 +46,7 @@ def read_settings(directory: Path) -> FirstSettings:
     """Return the recorded settings of a directory. Raise Corrupt if their file is invalid."""
     try:
         return msgspec.json.decode((directory / SETTINGS_FILE).read_bytes(), type=FirstSettings)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return FirstSettings()
     except (msgspec.DecodeError, UnicodeDecodeError) as cause:
         raise Corrupt(f"{directory / SETTINGS_FILE} is not valid: {cause}") from cause

@@ -199,7 +199,7 @@ class SupervisorProcess:
                 async with asyncio.timeout(_SILENCE_S_MAX):
                     (size_bytes,) = channel.HEADER.unpack(await reader.readexactly(channel.HEADER.size))
                     message = channel.decode_message(await reader.readexactly(size_bytes))
-            except (EOFError, ConnectionError):
+            except EOFError, ConnectionError:
                 return
             finally:
                 naming.cancel()

@@ -166,7 +166,7 @@ def _read_runbook() -> str:
     """A node must also start where only the code of the package was copied."""
     try:
         return (shared_files() / "docs" / "operations" / "runbook.md").read_text("utf-8")
-    except (OSError, ImportError, StopIteration):
+    except OSError, ImportError, StopIteration:
         return ""
 
 

@@ -66,7 +66,7 @@ class Administration:
             reply = await self.run(name, args)
         except QuorateError as cause:
             reply = ReplyError(cause.code, str(cause))
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             reply = ReplyError("ERR", _HELP)
         except asyncio.CancelledError:
             reply = ReplyError("STOPPED", "the node stopped while the command was in progress")

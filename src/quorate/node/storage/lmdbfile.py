@@ -69,7 +69,7 @@ def can_map(size_bytes: int) -> bool:
     """Return whether this process has this much address space left."""
     try:
         mmap.mmap(-1, max(1, size_bytes), flags=mmap.MAP_PRIVATE, prot=0).close()
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return False
     return True
 
@@ -143,7 +143,7 @@ class LMDBFile:
         data, earlier = self._path / "data.mdb", self._identities
         try:
             status = data.stat()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return [data]
         return [] if any(os.path.samestat(status, one) for one in earlier + self._identities) else [data]
 

@@ -74,7 +74,7 @@ def _login(url: str, secrets: Secrets, schemes: dict[str, tuple[int, bool]], wha
         parts = urlsplit(url)
         port, has_tls = schemes[parts.scheme]
         address = Address(parts.hostname or "", parts.port or port)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         address = None
     if address is None or not address.host or parts.query or parts.fragment:
         raise UsageError(f"{what} must be SCHEME://[user:password@]host[:port], with one of {', '.join(schemes)}")

@@ -75,7 +75,7 @@ def completed(given: Mapping[str, str], used: Mapping[str, str]) -> dict[str, st
 def _from_password_file(path: str, used: Mapping[str, str]) -> str:
     try:
         lines = Path(path or os.environ.get("PGPASSFILE") or Path.home() / ".pgpass").read_text("utf-8").splitlines()
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return ""
     host = "localhost" if used["host"].startswith("/") else used["host"]
     wanted = (host, used["port"], used["dbname"], used["user"])

@@ -58,7 +58,7 @@ class Listener:
         for _ in range(_ACCEPT_COUNT_MAX):
             try:
                 connection, peer = listener.accept()
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 return
             except OSError:  # too many files are open; the connection waits in the backlog
                 self._loop.remove_reader(listener.fileno())

@@ -77,7 +77,7 @@ class _Channel:
         try:
             (size_bytes,) = HEADER.unpack(await self._reader.readexactly(HEADER.size))
             return decode_message(await self._reader.readexactly(size_bytes))
-        except (OSError, EOFError):
+        except OSError, EOFError:
             os._exit(0)
 
     def send(self, message: Message) -> None:

@@ -106,7 +106,7 @@ class HighWater:
         """Return nothing if the file is missing or damaged. Raise ForeignData for that of a later release."""
         try:
             stored = msgspec.json.decode(self._path.read_bytes(), type=_Stored)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return _Stored()
         if stored.format != _FORMAT:
             raise ForeignData(

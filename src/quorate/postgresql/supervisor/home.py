@@ -157,7 +157,7 @@ class Home:
         """Return the note; an empty one if it is missing or damaged. Raise ForeignData for that of a later release."""
         try:
             note = msgspec.json.decode((self.path / "copy.json").read_bytes(), type=Note)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return Note()
         if note.format != _FORMAT:
             raise ForeignData(
@@ -236,7 +236,7 @@ class Home:
         """Return the major version of the copy; 0 if it is not known."""
         try:
             return int((self.data / "PG_VERSION").read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return 0
 
     def checkpoint_timeline(self) -> int:
@@ -252,7 +252,7 @@ class Home:
         """Return numbers that change if the copy or its WAL is deleted or replaced."""
         try:
             return tuple(path.stat().st_ino for path in (self.data / "global" / "pg_control", self.wal))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return ()
 
     def make_new_data(self) -> None:
@@ -369,7 +369,7 @@ def control_in(data: Path) -> Control | None:
     for _ in range(3):  # a running server may be writing it
         try:
             content = (data / "global" / "pg_control").read_bytes()[:_CONTROL_BYTES_MAX]
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         # The checksum follows the fields, whose length depends on the version.
         for end in range(_CONTROL.size, len(content) - 3, 4):

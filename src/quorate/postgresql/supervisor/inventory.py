@@ -171,7 +171,7 @@ class Inventory:
             return ""
         try:
             installed = programs.run("postgres", "--version").partition("(PostgreSQL)")[2].strip()
-        except (UsageError, OSError):  # it is being replaced
+        except UsageError, OSError:  # it is being replaced
             return ""
         return "" if installed == running else installed
 

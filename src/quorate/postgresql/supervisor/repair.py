@@ -221,7 +221,7 @@ class Repairer:
         began_s = clock.now_s
         try:
             yield
-        except (QuorateError, OSError):
+        except QuorateError, OSError:
             disk = shutil.disk_usage(home.path)
             if disk.free < floor_bytes(disk.total, reserve_bytes):
                 took_s = clock.since(began_s)

@@ -398,7 +398,7 @@ class Supervisor:
         with self._long_step("being promoted"):
             try:
                 primary.promote(step.position, step.members, is_wanted=partial(self._is_epoch, record.epoch), beat=beat)
-            except (QuorateError, OSError):
+            except QuorateError, OSError:
                 self._instance.kill()
                 raise
         self._become(Leading(record.epoch, step.members))

@@ -55,7 +55,7 @@ def read_history(wal: Path, timeline: int) -> History | None:
         return History(1)
     try:
         history = History.parse(timeline, (wal / history_name(timeline)).read_text(encoding="utf-8"))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None
     return history if history.forks else None
 

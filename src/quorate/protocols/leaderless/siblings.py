@@ -200,6 +200,6 @@ def _decoded(token: bytes) -> tuple[VersionVector, int] | None:
     try:
         items, wall_ms = _TOKEN.decode(memoryview(token)[1:])
         vector = VersionVector.from_items(items)
-    except (Malformed, BadContent):
+    except Malformed, BadContent:
         return None
     return (vector, wall_ms) if 0 <= wall_ms <= ACTOR_MAX // _NS_PER_MS else None

@@ -98,7 +98,7 @@ class Memory:
     def _read(self) -> None:
         try:
             content = msgspec.json.decode((self._folder / _FILE).read_bytes(), type=_Content)
-        except (OSError, msgspec.DecodeError, RecursionError):
+        except OSError, msgspec.DecodeError, RecursionError:
             return
         if content.format not in (1, _FORMAT):
             return

@@ -234,6 +234,6 @@ def _new_results(file: BinaryIO) -> Iterator[SearchResult]:
         offset = file.tell()
         try:
             yield pickle.load(file)
-        except (EOFError, pickle.UnpicklingError):  # the rest is not written yet
+        except EOFError, pickle.UnpicklingError:  # the rest is not written yet
             file.seek(offset)
             return

@@ -97,7 +97,7 @@ class Sources:
             source = self._content(path)
             try:
                 self._outlines[path] = None if source is None else outline_of(source, ast.parse(source))
-            except (SyntaxError, ValueError, RecursionError):
+            except SyntaxError, ValueError, RecursionError:
                 self._outlines[path] = None
         return self._outlines[path] is not None
 

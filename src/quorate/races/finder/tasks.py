@@ -64,7 +64,7 @@ def _watch_commands(listener: Listener, module: Any) -> None:
 def _message_of_command(kind: type, args: Sequence[object], options: Mapping[str, object]) -> Message | None:
     try:
         return Message(COMMAND, f"{kind.__module__}.{kind.__qualname__}", body=json.dumps([args, options]).encode())
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
 
 

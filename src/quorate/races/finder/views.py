@@ -174,5 +174,5 @@ def _respond(call: Send, context: Mapping[contextvars.ContextVar[Any], object]) 
         return HttpResponse(status=404)
     except PermissionDenied:
         return HttpResponse(status=403)
-    except (BadRequest, SuspiciousOperation):
+    except BadRequest, SuspiciousOperation:
         return HttpResponse(status=400)

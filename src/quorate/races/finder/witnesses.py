@@ -117,7 +117,7 @@ def _is_same(loaded: object, saved: object) -> bool:
                 return bool((json.loads(loaded) if isinstance(loaded, str) else loaded) == getattr(saved, name))
     try:
         return bool(loaded == saved)
-    except (ValueError, TypeError):  # such as an array of NumPy
+    except ValueError, TypeError:  # such as an array of NumPy
         return False
 
 

@@ -89,7 +89,7 @@ class Psycopg3:
         cursor = self._psycopg.ClientCursor(connection)
         try:
             return str(cursor.mogrify(query, values))
-        except (self._psycopg.Error, TypeError, ValueError):  # such as the placeholders of a raw cursor
+        except self._psycopg.Error, TypeError, ValueError:  # such as the placeholders of a raw cursor
             return str(cursor.mogrify(query))
 
     def _command(

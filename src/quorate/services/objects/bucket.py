@@ -110,7 +110,7 @@ class Bucket:
     def _key(self, name: str, what: str = "the name of an object", least: int = 1) -> bytes:
         try:
             data = name.encode()
-        except (AttributeError, UnicodeError):
+        except AttributeError, UnicodeError:
             raise UsageError(f"{what} must be valid text, got {name!r}") from None
         if not least <= len(data) <= OBJECT_NAME_BYTES_MAX:
             raise UsageError(f"{what} must have {least} to {OBJECT_NAME_BYTES_MAX} bytes, got {len(data):,}")

@@ -129,7 +129,7 @@ def _date(header: str) -> datetime | None:
         return None
     try:
         date = parsedate_to_datetime(header)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return date.replace(tzinfo=date.tzinfo or UTC)
 

@@ -88,7 +88,7 @@ class _PartialFile:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             # The last holder may have given the file its final name since it was opened here.
             return os.path.samestat(os.fstat(self._descriptor), self._partial.stat())
-        except (BlockingIOError, FileNotFoundError):
+        except BlockingIOError, FileNotFoundError:
             return False
 
     def close(self) -> None:

@@ -282,7 +282,7 @@ class _SharedBucket:
             data = await self._swarm.channels.call(peer, call, timeout_s, key)
         except Overloaded:
             return None
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             self._avoid(peer, logging.INFO, "it does not share this bucket")
             return None
         except QuorateError as cause:

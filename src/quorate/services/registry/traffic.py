@@ -64,7 +64,7 @@ def read_release(record: bytes | None) -> ReleaseState | None:
     """Return the release in a record. An invalid record counts as absent."""
     try:
         return msgspec.json.decode((record or b"")[: 2 * RECORD_BYTES_MAX], type=ReleaseState)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

@@ -101,7 +101,7 @@ class Framed(asyncio.Protocol, Generic[T]):
                 break
             try:
                 message = self.decoder.decode(self._buffer[4:end])
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 return self.transport.abort()
             del self._buffer[:end]
             self.receive(message)

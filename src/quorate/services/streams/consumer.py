@@ -322,7 +322,7 @@ class _Reader:
                 if not contender.may_repeat(event.tx):
                     return error
                 await contender.wait(event.tx)
-            except (IndefiniteError, Fenced):
+            except IndefiniteError, Fenced:
                 raise
             except QuorateError as error:
                 return error

@@ -99,7 +99,7 @@ async def read_server(link: SourceLink, schema: str, address: str) -> Server | N
 def _decode(data: bytes | str | None, kind: type) -> Any:
     try:
         return msgspec.json.decode(data or b"", type=kind)
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return None
 
 

@@ -65,7 +65,7 @@ async def prune_receipts(link: SchemaLink, db: Database) -> int:
 async def _may_be_needed(db: Database, owner: str) -> bool:
     try:
         return await _is_unfinished(without_project(db), _DECODER.decode(owner))
-    except (msgspec.DecodeError, Denied):  # a later release or another user can tell
+    except msgspec.DecodeError, Denied:  # a later release or another user can tell
         return True
 
 

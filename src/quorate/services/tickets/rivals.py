@@ -52,7 +52,7 @@ class RivalWatch:
 def _decode(data: bytes | None) -> ServerReport | None:
     try:
         return msgspec.json.decode(data or b"", type=ServerReport)
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return None
 
 

@@ -44,6 +44,6 @@ async def _stored_info(db: Database, info: RunInfo) -> RunInfo | None:
         async with asyncio.timeout(_WAIT_S_MAX):
             await project_of(db).learn(db)
             return await Records(db, info.address.workflow).info(info.address.id)
-    except (QuorateError, TimeoutError):
+    except QuorateError, TimeoutError:
         db.extensions[_ASKS_AT] = now() + _REST_S
         return None

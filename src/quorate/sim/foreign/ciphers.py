@@ -70,7 +70,7 @@ def _libcrypto() -> Any | None:
         library = ctypes.CDLL(_ssl.__file__)
         library.RAND_get_rand_method.restype = ctypes.c_void_p
         library.RAND_set_rand_method.argtypes = [ctypes.c_void_p]
-    except (ImportError, AttributeError, OSError):
+    except ImportError, AttributeError, OSError:
         return None
     return library
 

@@ -67,7 +67,7 @@ class TLSSocket(ProgramSocket):
             raise ValueError("non-zero flags not allowed in calls to recv() on a TLS socket")
         try:
             data: bytes = self._drive(self._session.read, byte_count)
-        except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
+        except ssl.SSLEOFError, ssl.SSLZeroReturnError:
             return b""
         return data
 

@@ -244,7 +244,7 @@ def maybe_carry_over(tx: RowTransaction, run: StatementRun) -> bool:
     try:
         run.show_on(head)
         constraints.check()
-    except (SerializationFailure, sqlite3.IntegrityError, apsw.ConstraintError, RowDiffersError):
+    except SerializationFailure, sqlite3.IntegrityError, apsw.ConstraintError, RowDiffersError:
         return False
     marks.hit("sql: a large statement was validated by its rows")
     return True

@@ -240,7 +240,7 @@ class Planner:
         """Return the plan that locks the rows behind some views. `unlocked` is that without the locking clauses."""
         try:
             plan = self._new_plan(engine, with_queries(engine, text, views), parameters)
-        except (NotSupportedError, apsw.SQLError):
+        except NotSupportedError, apsw.SQLError:
             if not all(one.is_temporary for one in views):
                 raise
             # Programs may lock any temporary view, even one that groups. Only locks on its tables cover that.

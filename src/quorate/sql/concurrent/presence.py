@@ -137,7 +137,7 @@ class Presence:
         heartbeat = messages.Heartbeat(list(map(self._report, attendees)), self._grants.client, finished, slow, asker)
         try:
             return messages.HEARTBEAT_ANSWERS.decode(await self.ask(heartbeat))
-        except (Refused, Denied):
+        except Refused, Denied:
             self._quiet_until_ns = self.now() + _QUIET_FOR
             raise
 

@@ -97,7 +97,7 @@ def _wait_for(space: Workspace, locks: LockHolder, tables: list[str]) -> None:
     session = space.session
     try:
         locks.ask_or_release(messages.LockRequest(keys=reader_keys(tables)))
-    except (Denied, DiskFull):
+    except Denied, DiskFull:
         for table in tables:
             locks.outwait_holder(table)
     # A holder writes the note while it has the lock, so the one that has written these times has ended.

@@ -40,7 +40,7 @@ class Recorder:
             return
         try:
             old, new = update.old, update.new
-        except (apsw.RangeError, UnicodeDecodeError):
+        except apsw.RangeError, UnicodeDecodeError:
             self.changes, self.has_failed = None, True
             return
         changes.add(RowChange(update.table_name, update.rowid, old, update.rowid_new, new))

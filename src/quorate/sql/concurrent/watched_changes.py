@@ -39,7 +39,7 @@ class WatchedChanges:
             return
         try:
             change = RowChange(name, update.rowid, update.old, update.rowid_new, update.new)
-        except (apsw.RangeError, UnicodeDecodeError):
+        except apsw.RangeError, UnicodeDecodeError:
             self.unlisted[name] = None
             if self.change_count == 1:
                 with suppress(apsw.SQLError, UnicodeDecodeError):  # it has no rowid, or invalid text

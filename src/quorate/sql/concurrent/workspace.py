@@ -372,7 +372,7 @@ class Workspace(ShownSchemas):
         try:
             self.replay(changes)
             return check()
-        except (RowDiffersError, apsw.ConstraintError):
+        except RowDiffersError, apsw.ConstraintError:
             return False
         finally:
             if self.engine.in_transaction:

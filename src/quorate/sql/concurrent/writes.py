@@ -121,7 +121,7 @@ class LockingStatement:
     def _try_version(self) -> StatementRun | None:
         try:
             return self._try_run()
-        except (apsw.SQLError, apsw.IOError, sqlite3.NotSupportedError, UnloggableError):
+        except apsw.SQLError, apsw.IOError, sqlite3.NotSupportedError, UnloggableError:
             # An old version may have another schema, or be gone.
             failure = self._space.file.failure
             may_be_old = failure is None or isinstance(failure.__cause__, HistoryCollected)

@@ -191,7 +191,7 @@ class DatabaseFile(Plain):
     def _is_in_transaction(self) -> bool:
         try:
             return bool(self.engine.in_transaction)
-        except (ReferenceError, apsw.ConnectionClosedError):
+        except ReferenceError, apsw.ConnectionClosedError:
             return False
 
     def xCheckReservedLock(self) -> bool:

@@ -66,7 +66,7 @@ class SeenResult:
             with closing(engine.cursor()) as cursor:
                 rows = cursor.execute(self._text, self._parameters)
                 again.add(islice(rows, self._row_count + self._is_complete), is_complete=True)
-        except (apsw.IOError, apsw.InterruptError):
+        except apsw.IOError, apsw.InterruptError:
             raise
         except Exception:  # noqa: BLE001  (also those of the user's functions)
             return False

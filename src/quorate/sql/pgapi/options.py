@@ -44,7 +44,7 @@ def _connect_timeout_s(given: Any) -> int:
     """As in psycopg, a limit is at least 2 s, and a number below 1 sets none."""
     try:
         seconds = int(float(given))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         raise UsageError(f"connect_timeout must be a number of seconds, got {given!r}") from None
     return max(seconds, 2) if seconds > 0 else 0
 

@@ -241,7 +241,7 @@ class Connection:
         try:
             while self._alone(step):
                 row_count = min(4 * row_count, migration.STEP_ROW_COUNT)
-        except (errors.IntegrityError, errors.DataError):
+        except errors.IntegrityError, errors.DataError:
             self._execute(f"DROP INDEX IF EXISTS {quoted(name)}", ())
             raise
         except OperationError as cause:

@@ -192,7 +192,7 @@ class AdvisoryLocks:
                         held = await (lock := self._new_lock(key)).acquire()
                     break
                 await asyncio.sleep(_LOOK_S)
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             lock._release_later()
             raise
         self._held[key] = (lock, held)

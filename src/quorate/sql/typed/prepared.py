@@ -84,7 +84,7 @@ class Parsed(NamedTuple):
         try:
             is_complete = isinstance(parameters, Mapping) or len(parameters) == self.position_count
             given = [parameters[key] for key in self.keys]
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             is_complete = False
         if not is_complete:
             wanted = (

@@ -75,7 +75,7 @@ def _rows_now(view: Relation, outer: Unit) -> Rows | None:
         unit = Unit(outer.relations, outer.compile_term, outer.compile_query, tree=query, is_stored=True)
         with with_own_functions(foreign_calls(view.definition)):
             rows = Scope(unit).rows(query)
-    except (sqlite3.ProgrammingError, sqlite3.NotSupportedError, sqlite3.DataError):
+    except sqlite3.ProgrammingError, sqlite3.NotSupportedError, sqlite3.DataError:
         return None
     if any(one.hides_another for one in unit.tables):
         return None

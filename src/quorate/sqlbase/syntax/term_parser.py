@@ -296,7 +296,7 @@ class TermParser(Reader, ABC):
             return FunctionCall(f"{self.name()} of a record", [parameter]) if self.take(".") else parameter
         try:
             value = bytes.fromhex(word[2:-1]) if word.startswith("x'") else Decimal(word)
-        except (ValueError, InvalidOperation):
+        except ValueError, InvalidOperation:
             raise self.error() from None
         self.place += 1
         return Constant(int(value) if word.isdigit() else value)

@@ -125,7 +125,7 @@ def _decoder(read: Converter) -> Converter:
     def decode(text: str) -> Any:
         try:
             return read(text)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise sql_error("22008", f"Python has no date or time for {text!r}") from None
 
     return decode
@@ -152,7 +152,7 @@ def shifted(moment: datetime, by: Interval, sign: int = 1) -> datetime:
             year, month = divmod(moment.year * 12 + moment.month - 1 + sign * by.months, 12)
             moment = moment.replace(year, month + 1, min(moment.day, calendar.monthrange(year, month + 1)[1]))
         return moment + timedelta(sign * by.days, 0, sign * by.microseconds)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise uncertain(sql_error("22008", "timestamp out of range: the years 1 to 9999 are supported")) from None
 
 

@@ -58,7 +58,7 @@ def zone_named(name: str) -> tzinfo:
         return timezone(timedelta(hours=hours, minutes=minutes, seconds=seconds) * (1 if match[1] == "-" else -1))
     try:
         return zoneinfo.ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         if folded not in _spellings():
             error = sql_error("22023", f'time zone "{name:.200}" not recognized')
             # PostgreSQL knows more abbreviations and rules of POSIX, but the same names of places.

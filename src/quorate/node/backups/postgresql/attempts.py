@@ -59,7 +59,7 @@ def read_attempt(folder: Path) -> Attempt | None:
     """Return None if the note is missing or damaged."""
     try:
         return msgspec.json.decode((folder / NOTE).read_bytes(), type=Attempt)
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return None
 
 

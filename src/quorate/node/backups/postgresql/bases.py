@@ -47,7 +47,7 @@ def why_unusable(repository: Repository, previous: Backup, primary: Primary) -> 
     assert base is not None, "the rule has seen it"
     try:
         piece_count = len(archive.pieces(previous, archive.last_moment(previous)))
-    except (Corrupt, Unreadable):
+    except Corrupt, Unreadable:
         return "some of the archived WAL is missing"
     wal_bytes = primary.flushed_lsn() - base.first_lsn
     if reason := why_too_long(base_bytes=base.size_bytes, wal_bytes=wal_bytes, piece_count=piece_count):
@@ -189,7 +189,7 @@ class NewBase:
                     f"the repository has not kept up with the WAL during a base backup ({cause}); "
                     "raise max_slot_wal_keep_size, or use a faster link"
                 ) from cause
-            except (OperationError, OSError):
+            except OperationError, OSError:
                 pass
             await asyncio.sleep(_LOOK_INTERVAL_S)
 

@@ -55,7 +55,7 @@ def reusable_blocks(repository: Repository, parent: Backup | None) -> dict[str, 
         return {}
     try:  # cold storage takes the oldest objects first
         repository.read(f"blocks/{min(sizes, key=split_name)}", bytes)
-    except (Corrupt, Unreadable):
+    except Corrupt, Unreadable:
         return {}
     return _by_hash(sizes)
 

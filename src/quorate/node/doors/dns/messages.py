@@ -46,7 +46,7 @@ def respond(zone: Zone, query: bytes, chance: float, *, is_udp: bool) -> bytes |
         end = _name_end(query)
         kind, query_class = _QUESTION.unpack_from(query, end)
         opt, bytes_max, version = _read_opt(query[end + 4 :]) if additional_count else (b"", _PLAIN_BYTES_MAX, 0)
-    except (ValueError, IndexError, struct.error):
+    except ValueError, IndexError, struct.error:
         return _HEADER.pack(number, flags | (NOTIMP if flags & _OPCODE else FORMERR), 0, 0, 0, 0)
     question = query[12 : end + 4]
     is_served = query_class == CLASS_IN and kind not in _TRANSFERS
@@ -77,7 +77,7 @@ def trace_of(query: bytes) -> TraceContext | None:
                 data = query[at - length : at]
                 fields = (data[:1], data[2:18], data[18:26], data[26:27] or b"\1")  # early versions have no flags
                 return TraceContext.parse("-".join(map(bytes.hex, fields)).encode(), data[27:])
-    except (ValueError, IndexError, struct.error):
+    except ValueError, IndexError, struct.error:
         pass
     return None
 

@@ -83,7 +83,7 @@ class DNSServer:
                     writer.write(len(response).to_bytes(2) + response)
                     await writer.drain()
                 await asyncio.sleep(0)  # a client that sends many queries at once must not stall the node
-        except (OSError, EOFError):
+        except OSError, EOFError:
             pass
         finally:
             del self._connections[writer]

@@ -110,7 +110,7 @@ class _Stream(Call):
         if is_whole and not self.is_closed and self.connection.server.try_pace(size_bytes + 5):
             try:
                 return Decoder().protobuf(etcd.METHODS[self.name].request, bytes(data[5:]))
-            except (ValueError, IndexError, RecursionError):
+            except ValueError, IndexError, RecursionError:
                 pass
         return None
 

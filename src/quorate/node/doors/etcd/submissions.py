@@ -88,7 +88,7 @@ class Submissions:
         first, replica = calls[0], self.replica
         try:
             self._logins.identify(first)  # the state machine decides, but strangers must not fill the log
-        except (etcd.EtcdError, StorageError):
+        except etcd.EtcdError, StorageError:
             for call in calls:
                 self.spawn(call)
             return

@@ -54,7 +54,7 @@ def key_lines(text: str) -> dict[str, int]:
         pending.append(f"{line}\n")
         try:
             keys = list(_dotted_keys(tomllib.loads("".join(pending))))
-        except (ValueError, RecursionError):  # the value continues on the next line
+        except ValueError, RecursionError:  # the value continues on the next line
             if len(pending) == _VALUE_LINE_COUNT_MAX:
                 break
             continue

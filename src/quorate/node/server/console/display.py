@@ -52,7 +52,7 @@ def show_job(payload: bytes, length: int) -> Shown:
     """Like `show`, but give a task of Celery as its name and arguments. Only its own page adds the stored message."""
     try:
         message = decode_celery_message(payload)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return show(payload, length)
     if not message.task:
         return show(payload, length)

@@ -220,7 +220,7 @@ class Guard(NamedTuple):
         try:
             _, name, body = args
             _, request = ranges.REQUESTS.decode(body)
-        except (Malformed, ValueError):
+        except Malformed, ValueError:
             raise DeniedError("command", "quorate.ranges") from None
         area = self._area(name.decode(errors="replace"))
         needs = list(islice(_range_needs(request), _ARG_COUNT_MAX + 1))

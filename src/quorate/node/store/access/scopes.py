@@ -61,7 +61,7 @@ def opened(args: list[bytes], store_format: int) -> tuple[list[bytes], Guard]:
         scope = _SCOPES.decode(args[1], store_format)
         user = _user("", scope.rules, store_format=store_format)
         guard = Guard(user, scope.areas, is_script=True, checks_spans=store_format >= 3)
-    except (Malformed, Refused):
+    except Malformed, Refused:
         raise CommandError("ERR", "the permissions of the script cannot be decoded") from None
     name = scope.name.removesuffix(b"_RO") + args[0].removeprefix(b"EVAL.AS")
     return [name, scope.script, *args[2:]], guard

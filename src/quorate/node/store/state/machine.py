@@ -333,7 +333,7 @@ class KeyValueStore(StoreParts):
                 reply = spec.handler(self.spaces[command.db], args)
         except CommandError as refused:
             reply = refused.reply
-        except (NeedsLogError, NeedsSlicesError, ReservedError, QuorateError, MemoryError, RecursionError):
+        except NeedsLogError, NeedsSlicesError, ReservedError, QuorateError, MemoryError, RecursionError:
             raise  # the caller handles the first three; the others depend on the node, not only on the log
         except Exception as cause:
             # A defect in the command. The reply is the same on every replica. If the exception left this method, no

@@ -227,7 +227,7 @@ def _broken_functions(editor: Editor) -> list[str]:
         if function.is_bound:
             try:
                 check_function(editor, function)
-            except (sqlite3.ProgrammingError, sqlite3.DataError, sqlite3.NotSupportedError):
+            except sqlite3.ProgrammingError, sqlite3.DataError, sqlite3.NotSupportedError:
                 names.append(function.name)
     return names
 

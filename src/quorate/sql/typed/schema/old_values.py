@@ -75,5 +75,5 @@ def is_same_value(column: ColumnDefinition, stored: Any, new: Any, *, has_model:
         if kind == "interval" and form.decode:
             return bool(_duration(stored) == form.decode(new))
         return kind in _READERS and _READERS[kind](stored) == _READERS[kind](new)
-    except (ValueError, TypeError, ArithmeticError):
+    except ValueError, TypeError, ArithmeticError:
         return False

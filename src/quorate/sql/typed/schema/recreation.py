@@ -52,7 +52,7 @@ def maybe_recreate(engine: apsw.Connection, catalog: Catalog, edits: SchemaEdits
             last_ids = engine.executemany("SELECT * FROM sqlite_sequence WHERE name = ?", names).fetchall()
         _recreate(engine, entries, edits)
         engine.executemany("INSERT INTO sqlite_sequence VALUES (?, ?)", last_ids)
-    except (apsw.SQLError, apsw.LockedError, apsw.ExecTraceAbort):
+    except apsw.SQLError, apsw.LockedError, apsw.ExecTraceAbort:
         engine.execute("ROLLBACK TO recreation; RELEASE recreation")
         return False
     finally:

@@ -51,7 +51,7 @@ class CopiedRows:
                 self._row = [file.tell(), *values]
                 self._offset = offset
             return self._row[place]
-        except (DecodeError, TypeError, ValueError, LookupError):
+        except DecodeError, TypeError, ValueError, LookupError:
             raise sql_error("22023", "quorate_copied() is only for COPY") from None
 
     def close(self) -> None:

@@ -92,7 +92,7 @@ def place(order, enqueue=enqueue):
                 enqueue(name, order["id"], alias, order["tenant"])
             if order["ending"].startswith("roll back"):
                 raise RolledBack
-    except (Error, quorate.QuorateError):  # the table of orders says whether it has committed
+    except Error, quorate.QuorateError:  # the table of orders says whether it has committed
         connections.close_all()
 
 

@@ -192,7 +192,7 @@ class _Reader:
         if text := token[_STRING]:
             try:
                 return _ESCAPE.sub(_unescaped, text[1:-1]) if b"\\" in text else text[1:-1]
-            except (LookupError, ValueError):
+            except LookupError, ValueError:
                 self._refuse("value", token, "invalid escape code")
         if text := token[_NUMBER]:
             if not self._library.settings["decode_invalid_numbers"][0] and _INVALID_NUMBER.match(text):

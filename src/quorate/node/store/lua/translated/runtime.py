@@ -52,7 +52,7 @@ def power(base: float, exponent: float) -> float:
     """Return what C's pow returns."""
     try:
         return math.pow(base, exponent)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         if base < 0 and exponent % 1:
             return math.nan
         return math.copysign(math.inf, base) if exponent % 2 == 1 else math.inf
