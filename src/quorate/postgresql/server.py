@@ -145,7 +145,7 @@ class Server:
         with self.log.open("rb") as file:
             return _last_lines(file)
 
-    def signal(self, number: signal.Signals) -> None:
+    def signal(self, number: int) -> None:
         """Send a signal to the postmaster, if it runs. Another thread may call this."""
         if (process := self._process) is not None:
             process.send_signal(number)

@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable, Mapping
+from random import Random
 
 from quorate.kernel import Seeds
 
@@ -66,7 +67,7 @@ class Choices:
             stream = self._streams[text] = Stream(text, self._source(text))
         return stream
 
-    def random(self, *name: object) -> random.Random:
+    def random(self, *name: object) -> Random:
         """Return a new generator for a program's own use. It depends only on the seed and is not recorded."""
         generator = self._seeds.stream(*name)
         generator.__class__ = WorldRandom

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import inspect
 import random
 from collections.abc import AsyncIterator, Callable
 from types import SimpleNamespace
@@ -167,7 +168,7 @@ def test_a_decorated_function_keeps_its_kind_and_name(run: Any, loop_clock: Any,
             return len(item)
 
     assert run(ask("why")) == "why"
-    assert asyncio.iscoroutinefunction(ask)
+    assert inspect.iscoroutinefunction(ask)
     assert ask.__name__ == "ask"
     assert Shop().price("tea") == 3
 

@@ -124,7 +124,8 @@ class _Reach:
             variables = getattr(sys.modules.get(base.__module__), "__dict__", {})
             for name, member in sorted(vars(base).items()):
                 is_internal = name.startswith("_") and name.endswith("_")
-                if isinstance(member, types.FunctionType) or not is_internal:
+                is_method = isinstance(member, types.FunctionType) and not name.startswith("__annotate")
+                if is_method or not is_internal:
                     part = deployed_part(member, variables, f"{base.__qualname__}.{name}", self._is_own)
                     yield name + self._text(part, ())
         yield from (self._text(getattr(cls, name, None), ()) for name in _CLASS_DATA)

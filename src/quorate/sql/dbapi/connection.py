@@ -11,6 +11,7 @@ import apsw
 
 from quorate.base.common.sql_errors import OperationalError, ProgrammingError
 from quorate.sql.dbapi import backup, callbacks
+from quorate.sql.dbapi.backup import Progress
 from quorate.sql.dbapi.base import LEGACY_TRANSACTION_CONTROL, BaseConnection
 from quorate.sql.dbapi.blob import Blob
 from quorate.sql.dbapi.callbacks import Function
@@ -310,7 +311,7 @@ class Connection(BaseConnection):
         target: sqlite3.Connection,
         *,
         pages: int = -1,
-        progress: backup.Progress | None = None,
+        progress: Progress | None = None,
         name: str = "main",
         sleep: float = 0.25,
     ) -> None:

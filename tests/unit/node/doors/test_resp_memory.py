@@ -122,7 +122,8 @@ def test_a_lost_client_leaves_no_state_and_its_reads_are_not_executed(desk):
     desk.backend.turn()
     desk.backend.calls.clear()
     del transport
-    assert sys.getrefcount(connection) == 2, "this variable and the argument: not even a cycle keeps it"
+    alone = object()
+    assert sys.getrefcount(connection) == sys.getrefcount(alone), "not even a cycle keeps it"
 
 
 def test_a_client_above_its_memory_limit_gets_an_error_and_is_closed(make_desk):

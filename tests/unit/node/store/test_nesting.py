@@ -68,7 +68,7 @@ def test_a_log_of_format_2_replays_with_its_unknown_fields(driven, name):
 
 def test_permissions_are_checked_for_every_transaction_that_a_store_may_run():
     guard = Guard(User("ann", ("+@all", "~ann:*")), ())
-    for depth, reason in ((1, "NOPERM"), (100_000, "ERR")):
+    for depth, reason in ((1, "NOPERM"), (3_000_000, "ERR")):
         (args,) = CALLS["transaction"](nested(depth))
         with pytest.raises(CommandError) as refused:
             guard.check(0, args, find(args[0]))

@@ -443,7 +443,7 @@ SCENARIOS: dict[str, Callable[[], None]] = {
     for name, value in list(globals().items())
     if callable(value)
     and getattr(value, "__module__", "") == __name__
-    and name not in {"led", "hear", "refused", "cut_off_with"}
+    and name not in {"__annotate__", "led", "hear", "refused", "cut_off_with"}
 }
 
 
