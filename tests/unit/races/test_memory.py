@@ -439,10 +439,14 @@ def test_a_folder_that_cannot_be_written_is_named(tmp_path):
     assert "Choose a --races-memory" in Memory(tmp_path / "file/memory", Path(), {}, is_fresh=False).save()
 
 
-@pytest.mark.parametrize(("body", "can_wait"), [("0  # the view", True), ("1", False)])
-def test_the_verdicts_of_format_1_are_outdated_and_wait_unless_their_code_has_changed(runs, body, can_wait):
+@pytest.mark.parametrize(
+    ("name", "body", "can_wait"),
+    [("1", "0  # the view", True), ("1", "1", False), ("1-python311", "0  # the view", False)],
+)
+def test_the_verdicts_of_format_1_are_outdated_and_wait_unless_their_code_has_changed(runs, name, body, can_wait):
+    """Release 0.6.0 has written both files. Another version of Python has other syntax trees, so all code has changed."""
     (runs.folder / "memory").mkdir()
-    shutil.copy(Path(__file__).parents[2] / "releases/race-verdicts-1.json", runs.folder / "memory/verdicts.json")
+    shutil.copy(Path(__file__).parents[2] / f"releases/race-verdicts-{name}.json", runs.folder / "memory/verdicts.json")
     runs.edit("shop/views.py", "0  # the view", body)
 
     assert runs.run() is None
