@@ -44,7 +44,7 @@ def describe_lost_chord(execution: Execution, task: Any) -> str:
 
 def _chords_of(request: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the group and the callback of each chord that waits for a task, for its chain, or for such a callback."""
-    own = {"group_id": request.get("group"), "chord": request.get("chord")}
+    own: dict[str, Any] = {"group_id": request.get("group"), "chord": request.get("chord")}
     for options in (own, *(step.get("options", {}) for step in request.get("chain") or ())):
         part = options
         while part.get("group_id") and (callback := part.get("chord")):

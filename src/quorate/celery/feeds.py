@@ -11,7 +11,7 @@ import functools
 import math
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 import msgspec
 
@@ -411,10 +411,7 @@ def _answer_starts(starts: dict[Delivery, Callable[[bool], None]], *, is_recorde
 
 async def _send_with(tx: Transaction, command: list[bytes]) -> bytes:
     """Send a step as the last command of a transaction."""
-    reply: bytes
     if tx.is_empty:
-        reply = await tx._executor.write(command)
-    else:
-        tx.execute(*command)
-        reply = (await tx.commit())[-1]
-    return reply
+        return cast("bytes", await tx._executor.write(command))
+    tx.execute(*command)
+    return cast("bytes", (await tx.commit())[-1])

@@ -13,7 +13,7 @@ Complexity  O(runs + live items), both ways; decoding checks that the runs form 
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
-from typing import Any, Generic, NamedTuple
+from typing import Any, Generic, NamedTuple, cast
 
 import msgspec
 
@@ -138,9 +138,8 @@ def _to_form(parts: Parts[C], content: bytes, early: SequenceDelta[C]) -> _Form:
         expected[actor] = counter + length
         before = (actor, counter + length - 1)
     indexes = [index_of[span.actor] for span in spans] if len(actors) > 1 else []
-    return _Form(
-        actors, heads, counters, indexes, parents, content, [tuple(run) for run in early.runs], list(early.deleted)
-    )
+    early_runs = [cast("_RunForm", tuple(run)) for run in early.runs]
+    return _Form(actors, heads, counters, indexes, parents, content, early_runs, list(early.deleted))
 
 
 class _Reader(Generic[C]):

@@ -1,7 +1,7 @@
 """The options of the cache for copies in the process, and the copies that the threads of a process share."""
 
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from django.core.exceptions import ImproperlyConfigured
 
@@ -56,9 +56,8 @@ def parse_options(options: Mapping[str, Any]) -> CopyOptions | None:
 
 def _copies_of_process(db: SyncDatabase) -> dict[tuple[bytes, float, int], KeyCopies]:
     # A child of fork() begins without copies, because it has neither the watch nor the thread of its parent.
-    found: dict[tuple[bytes, float, int], KeyCopies]
     found = db._inner.extensions.setdefault(f"cache copies {fork_count()}", {})
-    return found
+    return cast("dict[tuple[bytes, float, int], KeyCopies]", found)
 
 
 def shared_copies(db: SyncDatabase, prefix: bytes, options: CopyOptions) -> KeyCopies:

@@ -52,7 +52,8 @@ def run_while(
 ) -> None:
     """Run a program without a time limit. Raise UsageError if it fails, or Stopped if it is not wanted."""
     name, *arguments = command
-    options = programs.process_options() | {"cwd": directory}
+    options = programs.process_options()
+    options["cwd"] = directory
     options["env"]["PGOPTIONS"] = session_options
     with tempfile.TemporaryFile() as output:
         process = subprocess.Popen(

@@ -435,7 +435,7 @@ class Interleaving:
         actor.state, actor.fault, actor.has_slept = "inside", fault, False
         await self._come_to_rest(0)
         if (
-            actor.state in ("inside", "running")
+            str(actor.state) in ("inside", "running")  # it may have changed during that wait
             or point.committed
             or point.verb in ("commit", "rollback")
             or point.kind == "end"

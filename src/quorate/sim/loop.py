@@ -80,7 +80,7 @@ class SimLoop(Refused, HostLoop):
         finally:
             self._is_running = False
 
-    def run_until_complete(self, future: Awaitable[Any]) -> Any:  # type: ignore[override]
+    def run_until_complete(self, future: Awaitable[Any]) -> Any:
         """Run the whole world until an awaitable is done; return its result."""
         _refuse_nested_run()
         task = asyncio.ensure_future(future, loop=self)
@@ -224,7 +224,7 @@ class SimLoop(Refused, HostLoop):
         future.birth = self._scheduler.birth()
         return future
 
-    def create_task(  # type: ignore[override]
+    def create_task(
         self, coro: Coroutine[Any, Any, Any], *, name: str | None = None, context: Context | None = None, **rest: Any
     ) -> asyncio.Task[Any]:
         """Return a task whose hash is its birth number."""

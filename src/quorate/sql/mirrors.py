@@ -13,7 +13,7 @@ import contextlib
 import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 import apsw
 
@@ -56,7 +56,7 @@ class Mirror:
             self._file.set_busy_timeout(60_000)
             self._file.execute(_STATE)
             for name, value in {"journal_mode": "wal", "synchronous": "normal", "journal_size_limit": 1 << 26}.items():
-                self._file.pragma(name, value)
+                self._file.pragma(name, cast("str | int", value))
 
     def close(self) -> None:
         """Close the file."""

@@ -12,7 +12,7 @@ import contextlib
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from sqlalchemy import Connection
 from sqlalchemy.util import await_only
@@ -146,7 +146,7 @@ class _SharedCursor(contextlib.AbstractContextManager[Any]):
         return getattr(self._inner, name)
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._inner)
+        return cast("Iterator[Any]", iter(self._inner))
 
     def __exit__(self, *_error: object) -> None:
         self._inner.close()

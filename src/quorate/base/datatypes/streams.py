@@ -7,7 +7,7 @@ its whole block is empty.
 import struct
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Self, TypeAlias, cast
 
 import msgspec
 from sortedcontainers import SortedDict
@@ -98,7 +98,7 @@ class Group(msgspec.Struct, array_like=True, dict=True):
         if name is not None and name not in self.consumers:
             return iter(())
         table: Any = self.owners if name is None else self.consumers[name].pending
-        return iter(table.irange(first, last))
+        return cast("Iterator[tuple[int, int]]", iter(table.irange(first, last)))
 
     def delivery(self, entry_id: EntryId) -> Delivery:
         """Return the last delivery of a pending entry."""

@@ -280,7 +280,8 @@ class LoopRun(FaultyRun):
         """Run a coroutine on a node's own loop."""
         incarnation = self.cluster.host_of(node).incarnation
         assert incarnation is not None, "the node is running"
-        return await self.world.result(incarnation.loop.create_task(function()))
+        task: asyncio.Future[T] = incarnation.loop.create_task(function())
+        return await self.world.result(task)
 
     def _raise_if_broken(self) -> None:
         if self.watcher.broken is not None:

@@ -173,7 +173,7 @@ def write_next_node(directory: Path, host: str, replaced_node: int | None = None
         raise UsageError(f"{directory} was not written by `quorate init`; run it without --add first")
     node, newest = max(ids) + 1, directory / f"node-{max(ids)}.toml"
     try:
-        config = parse_toml(read_text(newest), str(newest)) | {"join": True}
+        config = {**parse_toml(read_text(newest), str(newest)), "join": True}
         _check_hosts(list({host, *(parse_address(text, "peers").host for text in config["peers"].values())}))
         if name := config.get("dns_name"):
             check_dns_name(name, [host])

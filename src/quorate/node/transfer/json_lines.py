@@ -177,7 +177,7 @@ def _parse(line: _Line, databases: dict[int, int]) -> Piece | EtcdKey | None:
     if databases and (line.keyspace or db not in databases):
         return None
     name = Name(line.keyspace or databases.get(db, db), _bytes(line.key))
-    return Piece(name, line.type, line.expires_ms or 0, elements, is_last=not line.more)  # type: ignore[arg-type]
+    return Piece(name, line.type, line.expires_ms or 0, elements, is_last=not line.more)
 
 
 class JsonFile:

@@ -1,7 +1,7 @@
 """Combines the small puts that tasks make at the same time."""
 
 from itertools import islice
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
@@ -48,9 +48,8 @@ def put_command(queue: bytes, put: messages.Put, group: bytes, *, is_again: bool
 
 async def send_put(db: Database, args: list[bytes]) -> list[int]:
     """Run a command that puts jobs, and return their ids."""
-    ids: list[int]
     if len(args[2]) <= _BYTES_MAX and len((put := _decode(args[2])).jobs) <= _JOB_COUNT_MAX:
         ids = await db._combiner.write(args, _PUTS, (*args[:2], put.capacity, *args[3:]))
     else:
         ids = await db.executor.write(args)
-    return ids
+    return cast("list[int]", ids)

@@ -6,7 +6,7 @@ stays in doubt until the transaction ends, because ROLLBACK TO can bring its con
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Final, cast
 
 import apsw
 
@@ -68,7 +68,7 @@ class Deferrals:
         """Raise IntegrityError if one of some rows has a conflict."""
         for name, rowids in rows.items():
             for trigger in engine.execute(_TRIGGER, (EXCLUSION_PREFIX + name,)).fetchall():
-                exclusion = exclusion_of(*trigger)
+                exclusion = exclusion_of(*cast("tuple[str, ...]", trigger))
                 is_due = with_deferred or self.is_immediate(exclusion)
                 if is_due and any(exclusion.is_broken_by(engine, rowid) for rowid in rowids):
                     raise exclusion.error()

@@ -6,7 +6,7 @@ to its end. If that line closes, as it does when the process dies, the node rele
 
 import asyncio
 import contextlib
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from quorate.api import Socket
 from quorate.base.env import Address
@@ -49,7 +49,7 @@ class Line:
         except BaseException as cause:
             self._on_failure(cause, address)
             raise
-        return reply
+        return cast("bytes", reply)
 
     async def request(self, args: list[bytes], timeout_s: float | None = None) -> bytes:
         """Make a request on the loop of the client."""
@@ -71,7 +71,7 @@ class Line:
         except BaseException as cause:
             self._on_failure(cause, address)
             raise
-        return reply
+        return cast("bytes", reply)
 
     def _on_failure(self, cause: BaseException, address: Address) -> None:
         if not isinstance(cause, Overloaded):

@@ -280,7 +280,7 @@ class Connection(BaseConnection):
             return bool(engine.config(op, -1))
 
     @_setting(1)
-    def setconfig(self, op: int, enable: bool = True, /) -> None:  # noqa: FBT001, FBT002  (as in sqlite3)
+    def setconfig(self, op: int, enable: bool = True, /) -> None:  # type: ignore[override]  # noqa: FBT001, FBT002  (as in sqlite3)
         """Set one of the switches `SQLITE_DBCONFIG_*`."""
         with self._using() as engine:
             engine.config(op, int(enable))

@@ -245,7 +245,8 @@ def _owner(reader: Reader) -> tuple[str, ...]:
 
 
 def _with_options(given: dict[str, Any], old: SequenceRow | None, name: str) -> SequenceRow:
-    row = (old or SequenceRow(name))._asdict() | dict.fromkeys(() if old else ("lowest", "highest", "start", "last"))
+    row = (old or SequenceRow(name))._asdict()
+    row.update(dict.fromkeys(() if old else ("lowest", "highest", "start", "last")))
     limit = 1 << _BITS[row["type"]] - 1
     if given.get("type") in _BITS:  # a bound at the end of the old type moves to the end of the new one
         new_limit = 1 << _BITS[given["type"]] - 1

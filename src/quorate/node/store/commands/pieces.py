@@ -54,7 +54,7 @@ def elements_of(space: Space, value: Any, first: int, stop: int) -> Iterator[Any
         case "string":
             return islice([value], first, stop)
         case "list":
-            return iter(value.span(first, stop))
+            return cast("Iterator[Any]", iter(value.span(first, stop)))
         case "zset":
             return ((member, score) for score, member in value.order.islice(first, stop))
         case "set":

@@ -119,7 +119,7 @@ class CopyIn(_Copy):
             connection._before_driven(is_write=True, is_rows=True)
             with nullcontext() if typed.driver.tx else typed._as_one(typed.driver.level):
                 offsets = typed.driver.companion.copied_rows.extend(self._file)
-                self.count = typed.execute(self._insert(), offsets).changed_count
+                self.count = int(typed.execute(self._insert(), offsets).changed_count)
         return self.count
 
     def _insert(self) -> str:

@@ -26,7 +26,7 @@ def _described(one: Endpoint, role: bytes, fields: dict[bytes, bytes]) -> DoorRe
         b"runid": b"%040x" % one.node,
         b"flags": role if one.is_up else down + role + b",disconnected",
     }
-    return dict[bytes, DoorReply](common | fields)
+    return {**common, **fields}
 
 
 def _master_named(topology: Topology, name: bytes) -> DoorReply:
