@@ -99,6 +99,8 @@ class _Leader:
         for words, send in self._sent:
             if words[0] == b"GET":
                 send(b"$%d\r\n%b\r\n" % (len(value := values[words[1]]), value))
+            elif words[0] == b"HELLO":
+                send(b"%1\r\n+proto\r\n:3\r\n")
             else:
                 values[words[1]] = words[-1]
                 send(b"+OK\r\n")

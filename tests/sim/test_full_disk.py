@@ -121,9 +121,10 @@ def test_a_delete_succeeds_among_refused_inserts_and_in_a_transaction_of_the_sto
 
 
 @pytest.mark.parametrize("seed", search(range(48), quick_count=4))
-def test_clearing_free_pages_never_changes_a_row(seed):
+def test_clearing_free_pages_never_changes_a_row(seed, request):
     """SQLite on a file of its own is the reference. Pages are freed and reused, also inside one transaction."""
     rng, reference = random.Random(seed), sqlite3.connect(":memory:", isolation_level=None)
+    request.addfinalizer(reference.close)
 
     def statement():
         some = f"WHERE rowid % {rng.randint(1, 4)} = 0"

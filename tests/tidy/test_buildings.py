@@ -63,7 +63,7 @@ def test_a_client_has_the_methods_of_all_services(offered, defined):
     [
         "'attempts' in inspect.signature(inspect.getattr_static(SyncDatabase, 'queue')).parameters",
         "hasattr(mock.create_autospec(Client).start, 'assert_awaited')",
-        "'workflow_worker(self, *workflows' in pydoc.plaintext.document(SyncDatabase)",
+        "'*workflows' in pydoc.plaintext.document(SyncDatabase).partition('workflow_worker(')[2][:40]",
     ],
 )
 def test_tools_see_the_methods_of_services_before_their_first_use(check):

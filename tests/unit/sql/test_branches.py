@@ -58,9 +58,10 @@ def assert_no_page_is_missing_or_left(sql):
 
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))])
 @pytest.mark.parametrize("work", WORKS)
-def test_others_commit_during_long_work_and_its_upload(site, monkeypatch, work, seed):
+def test_others_commit_during_long_work_and_its_upload(site, monkeypatch, work, seed, request):
     site.plain.executescript(f"PRAGMA auto_vacuum = {seed % 2}; VACUUM; {FILL}")
     site.plain.backup(model := sqlite3.connect(":memory:", check_same_thread=False))
+    request.addfinalizer(model.close)
     rng, other, queue = random.Random(seed), site.open(timeout=0), site.db.queue(site.name)
 
     def write_others():

@@ -59,12 +59,13 @@ def page_count(source, name):
 
 @pytest.mark.parametrize(("seed", "is_in_ranges"), [(1, False), pytest.param(2, True, marks=pytest.mark.long)])
 def test_random_statements_leave_the_same_rows_as_in_sqlite3_and_no_garbage(
-    db, name, seed, is_in_ranges, monkeypatch, tmp_path
+    db, name, seed, is_in_ranges, monkeypatch, tmp_path, request
 ):
     monkeypatch.setattr(changes, "MEMORY_BLOCK_COUNT_MAX", 20)
     rng, source = random.Random(seed), db.ranges("shop") if is_in_ranges else db
     ours = quorate.sql.open(source, name, isolation_level=None)
     theirs = sqlite3.connect(tmp_path / "theirs.db", isolation_level=None)
+    request.addfinalizer(theirs.close)
     script = [
         "PRAGMA synchronous = OFF",
         "PRAGMA cache_size = 5",
