@@ -34,8 +34,8 @@ SERVERS = {
 def command_of(server):
     if not server.startswith("uwsgi"):
         return [sys.executable, "-m", "gunicorn"]
-    # Debian's uWSGI has its own interpreter, which loads our packages.
-    uwsgi = program(f"uwsgi_python3{sys.version_info.minor}", package="uwsgi-plugin-python3")
+    # uWSGI has its own interpreter, which loads our packages.
+    uwsgi = program(str(Path(sys.executable).with_name("uwsgi")), package="uwsgi from PyPI")
     packages = [one for one in sys.path if one.endswith("site-packages")]
     return [uwsgi, *(f"--pythonpath={one}" for one in [*packages, Path(quorate.__file__).parents[1]])]
 
