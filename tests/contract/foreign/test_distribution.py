@@ -21,6 +21,7 @@ def state():
               asyncio.SelectorEventLoop, logging.Logger, queue.SimpleQueue, socket.socket, threading.Thread]
     return [dict(vars(space)) for space in spaces], gc.isenabled(), threading.enumerate(), sys.gettrace()
 
+random.Random("text")  # which makes that module import its hash function
 before = state()
 from quorate.sim import simulate
 assert state() == before

@@ -97,6 +97,7 @@ def read_count(shop, text):
             [(1,), (2,)],
             3,
         ),
+        ("SELECT id FROM t WHERE id IN (1 / 0, 2 / 0)", [], 1),
         ("SELECT max(n) FROM t WHERE kind = 0", [(38,)], 5),
         ("SELECT id FROM t WHERE id < 30 ORDER BY id DESC LIMIT 2", [(29,), (28,)], 3),
         ("SELECT id FROM t WHERE kind = 1 ORDER BY n LIMIT 2", [(1,), (3,)], 5),

@@ -18,8 +18,8 @@ from quorate.sqlbase.core import quoted
 
 # The cast has numeric affinity, so the comparison converts the text, but only if all of it is a number.
 _TO_NUMBER: Final = "SELECT iif(CAST(?1 AS NUMERIC) = ?1, CAST(?1 AS NUMERIC), ?1)"
-# apsw cannot pass an empty list of IN to a plan. It ends the statement with this in place of a message.
-_EMPTY_LIST: Final = "<NULL>"
+# apsw crashes when it passes an empty list of IN to a plan. A list that begins with a value is never empty.
+_MAYBE_EMPTY_LIST: Final = re.compile(r"\bIN\b(?!\s*\(\s*(?:-?\d|[?:@$']|x'))", re.IGNORECASE)
 
 
 class Result(NamedTuple):
@@ -70,14 +70,10 @@ class Engine:
         """Run a statement to its end. After an error, the caller must undo its writes."""
         mark = work.mark()
         scanned: set[str] = set()
-        splits_lists = False
+        splits_lists = bool(_MAYBE_EMPTY_LIST.search(text))
         while True:
             try:
                 return self._attempt(_Statement(work, text, scanned, splits_lists=splits_lists), parameters)
-            except apsw.SQLError as cause:
-                if splits_lists or str(cause) != _EMPTY_LIST:
-                    raise
-                splits_lists = True
             except (_UnusableCondition, UnicodeDecodeError) as cause:
                 # apsw cannot pass a text that is not UTF-8 to a plan, and does not say to which one.
                 more = {table.name for table in self._tables} if isinstance(cause, UnicodeError) else set(cause.args)
@@ -99,7 +95,7 @@ class Engine:
 
         self.statement, cursor = statement, self.sqlite.cursor()
         cursor.exec_trace = describe
-        can_cache = not (statement.scanned or statement.splits_lists)
+        can_cache = not statement.scanned
         rows = tuple(cursor.execute(*inlined(statement.text, parameters), can_cache=can_cache))
         # Whether `SET n = n - 1` violates UNIQUE depends on the order of the rows, so no index may change that order.
         for table, _key, old, new, is_ignoring in sorted(statement.updates, key=lambda update: update[1]):
