@@ -8,10 +8,12 @@ from typing import Final, TypeVar
 import apsw
 
 from quorate.api import SyncDatabase, urls
+from quorate.base.common.keys import CACHE_PREFIX
 from quorate.base.common.urls import split_url
 from quorate.kernel.errors import UsageError
 from quorate.races.points import has_django
 from quorate.races.simulated_node import has_embedded_tables
+from quorate.services.scopes import project_of
 
 T = TypeVar("T")
 
@@ -35,9 +37,11 @@ def instances(kind: type[T]) -> list[T]:
 
 
 def user_keys(db: SyncDatabase) -> Iterator[bytes]:
-    """Yield the keys that do not belong to a service."""
+    """Yield the keys that do not belong to a service, and those of Django's caches."""
     for start, end in ((None, b"quorate:"), (b"quorate;", None)):
         yield from (item.key for item in db.scan(start=start, end=end))
+    if project_of(db._inner).prefix_of_keys():  # the plain keys of tests have a prefix, which the caches lack
+        yield from (item.key for item in db.scan(CACHE_PREFIX))
 
 
 def _can_answer(db: SyncDatabase) -> bool:

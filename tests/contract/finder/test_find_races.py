@@ -161,8 +161,8 @@ def test_the_findings_of_all_clients_and_workers_are_merged(project, driver):
 
     report = project.find("test_more", *args, status=1, DRIVER=driver)
 
-    assert "races: 4 of 4 writing requests covered, 1 new finding" in report, report
-    assert "POST /api" in report
+    assert "races: 3 of 4 writing requests covered, 1 new finding" in report, report
+    assert "POST /api has met its double click; another user: not made" in report  # it logs in with a gift
     assert "POST /redeem/<int:shop>" in report
 
 

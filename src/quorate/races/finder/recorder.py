@@ -160,7 +160,8 @@ class Recorder(Listener):
         recording = Recording(position, action.method, without_ids(action.path))
         recording.message = action.message
         recording.has_cookies = any(name.startswith(COOKIE) for name in action.credentials)
-        recording.has_token = not all(name.startswith(COOKIE) for name in action.credentials)
+        has_header = not all(name.startswith(COOKIE) for name in action.credentials)
+        recording.has_token = has_header or bool(action.handed_rows)
         recording.login = "".join([*action.credentials.values(), *(str(row.pk) for row in action.handed_rows)])
         if self._has_outside_effect:
             recording.obstacle = "an earlier request of the test uses the network or a child process; mock that call"
