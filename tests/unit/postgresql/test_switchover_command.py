@@ -105,6 +105,33 @@ def test_after_that_stop_the_former_primary_is_preferred_to_a_successor_with_a_s
     assert stored.successors == [3, 1]
 
 
+def lacking(*nodes):
+    return replace(SERVING, nodes=NODES | {node: replace(NODES[node], lacks="ICU 72") for node in nodes})
+
+
+def test_a_switchover_waits_for_the_primary_to_notice_what_the_standbys_lack():
+    class Noticing(StoredInMemory):
+        async def read(self):
+            asyncio.get_running_loop().call_later(0.1, setattr, self, "_record", lacking(1, 2, 3))
+            return self.applied()
+
+    stored = Noticing(lambda record: elected(record, record.preferred))
+    stored._record = lacking(2, 3)
+
+    assert switch_over(stored) == 3
+
+
+def test_a_switchover_is_refused_if_only_the_standbys_lack_something(monkeypatch):
+    monkeypatch.setattr("quorate.node.server.postgresql.commands.REPLAY_PATIENCE_S", 0.1)
+    stored = StoredInMemory(lambda record: elected(record, record.preferred))
+    stored._record = lacking(2, 3)
+
+    with pytest.raises(Refused, match="no standby can take over"):
+        switch_over(stored)
+
+    assert stored.successors == []
+
+
 def test_the_answer_is_the_node_that_was_elected_and_not_the_one_that_was_asked_for():
     assert switch_over(StoredInMemory(lambda record: elected(record, 2)), 3) == 2
 

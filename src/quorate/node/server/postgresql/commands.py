@@ -17,7 +17,8 @@ from quorate.node.server.postgresql.setting_commands import run_settings
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.node.server.postgresql.upgrade_commands import run_upgrade
 from quorate.node.store import OK, Reply
-from quorate.postgresql.record import MEMBER_COUNT_MAX, Copy, Pause, Record, is_majority
+from quorate.postgresql.election import REPLAY_PATIENCE_S
+from quorate.postgresql.record import MEMBER_COUNT_MAX, Copy, Entry, Pause, Record, is_majority
 from quorate.postgresql.session import OPERATOR_ROLE, password_of
 
 _SWITCHOVER_S: Final = 80.0
@@ -96,13 +97,14 @@ class PostgresqlCommands:
             raise Refused(f"node {wanted} has no copy that counts; the members are {list(before.members)}")
         if not may_end_sessions and not (self.stored.report and self.stored.report.activity == "primary"):
             raise Refused(f"only the node of the primary can abandon a switchover; ask node {before.primary}")
+        others = [node for node in before.members if node != before.primary and wanted in (0, node)]
+        entries = await self._settled_entries(before, others)
         drains = self.stored.drains
         lags = self._replay_lags()
-        others = [node for node in before.members if node != before.primary and wanted in (0, node)]
         is_slow = partial(self._has_slower_disk, primary=before.primary)
         # A handover that has begun comes first, because a caller may repeat its request.
         others.sort(key=lambda node: (node != before.preferred, -self._copy_count(node), lags.get(node, math.inf)))
-        for node in (node for node in others if before.nodes[node].may_succeed(before.nodes[before.primary])):
+        for node in (node for node in others if entries[node].may_succeed(entries[before.primary])):
             if node != before.preferred and is_slow(node):
                 continue
             drains.begin_switchover(before.epoch, may_end_sessions=may_end_sessions)
@@ -125,6 +127,20 @@ class PostgresqlCommands:
         late += [f"the disk of node {node} is slow" for node in sorted(others) if is_slow(node)]
         why = ", and ".join(late) or "`quorate postgresql status` says why"
         raise Refused(f"{who}, so node {before.primary} stays the primary; {why}")
+
+    async def _settled_entries(self, before: Record, standbys: list[int]) -> dict[int, Entry]:
+        """The standbys may notice what a new database lacks before the primary does. Give it time to look."""
+
+        def entries_of(record: Record) -> dict[int, Entry]:
+            return before.nodes | record.nodes
+
+        def has_equal(record: Record) -> bool:
+            entries = entries_of(record)
+            return any(entries[node].lack_count <= entries[before.primary].lack_count for node in standbys)
+
+        if not standbys or has_equal(before):
+            return before.nodes
+        return entries_of(await self.stored.wait_for(has_equal, REPLAY_PATIENCE_S) or before)
 
     async def _follow_handover(self, node: int, before: Record) -> Record:
         """Return the record after it. Call it off if the successor's disk becomes slow before its claim."""
