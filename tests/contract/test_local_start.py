@@ -48,6 +48,16 @@ def test_nodes_that_never_answer_are_an_error(tmp_path, monkeypatch):
             local_start.wait_until_serving([node], print)
 
 
+def test_a_detached_cluster_stays_if_nobody_reads_its_addresses(tmp_path):
+    address = free_address()
+    try:
+        subprocess.run(f"quorate up --detach --nodes=1 --port={address.port} | true", shell=True, cwd=tmp_path)
+        with quorate.sync.connect(f"quorate://{address}") as db:
+            assert db.increment("visits") == 1
+    finally:
+        subprocess.run(["quorate", "down"], cwd=tmp_path, timeout=120)
+
+
 def test_a_detached_cluster_outlives_its_command_and_down_stops_only_its_nodes(tmp_path):
     def run(*words, status=0):
         done = subprocess.run(["quorate", *words], cwd=tmp_path, capture_output=True, text=True, timeout=120)

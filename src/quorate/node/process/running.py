@@ -365,13 +365,12 @@ def run_local_cluster(
         warn = partial(console.print, style="yellow", markup=False, highlight=False, soft_wrap=True)
         wait_until_serving(nodes, warn)
         wait_for_postgresql(nodes, warn)
+        if is_detached:  # from here on they stay, also if a pipe takes only the first line
+            processes.clear()
         _print_addresses(configs, directory, console)
         stop = f"`quorate down --dir {shlex.quote(str(directory))}`" if is_detached else "Ctrl-C"
         console.print(f"{stop} stops them; the data stays.", highlight=False, soft_wrap=True)
-        if is_detached:
-            processes.clear()
-            return 0
-        return _watch_nodes(processes, paths, console)
+        return 0 if is_detached else _watch_nodes(processes, paths, console)
     except KeyboardInterrupt:
         console.print("\nstopping …")
         return 1 if is_detached else 0  # a script must not continue without its cluster
