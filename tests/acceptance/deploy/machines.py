@@ -23,7 +23,8 @@ INSTALLED = "systemd,dbus,procps,openssh-server,sudo,libllvm14,libicu72,perl,loc
 # The last three are for the image of `deploy/Dockerfile`, whose base this is too.
 OFFERED = ("postgresql-15", "ca-certificates", "tini", "postgresql-15-ip4r")
 SETUP = """useradd --create-home --password '*' admin
-ln -s /opt/python/bin/python3 /opt/python/bin/python3.14 /usr/local/bin
+ln -s /usr/local/python/bin/python3 /usr/local/python/bin/python3.14 /usr/local/bin
+ln -s /usr/local/python/lib/python3.14 /usr/local/lib
 echo 'admin ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/admin
 rm -f /etc/apt/sources.list.d/* /usr/sbin/policy-rc.d; rm -rf /var/lib/apt/lists/*
 echo 'deb [trusted=yes] file:/srv/debs ./' > /etc/apt/sources.list
@@ -59,7 +60,7 @@ def build_image(image):
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--only-binary=:all:"]
     run(*pip, "--constraint", versions, "--dest", image / "srv/wheels", *needed)
     # Debian 12 has an older Python. That of conda-forge, which `.ci/full` uses, brings its libraries.
-    shutil.copytree(sys.base_prefix, image / "opt/python", symlinks=True, ignore_dangling_symlinks=True)
+    shutil.copytree(sys.base_prefix, image / "usr/local/python", symlinks=True, ignore_dangling_symlinks=True)
     run("chroot", image, "sh", "-ec", SETUP)
     (image / "srv/complete").touch()
 
