@@ -80,8 +80,11 @@ def without_event_loop(report: Callable[[str], None]) -> Iterator[None]:
     """Refuse every use of the running loop during a block, and pass its description to `report`."""
     real = asyncio._get_running_loop()
     stand_in: Any = _RefusingLoop(real, report)
-    asyncio._set_running_loop(stand_in)
-    try:
+    with contextlib.ExitStack() as stack:
+        # The current task belongs to the thread, so the workflow would otherwise see, and could cancel, the worker's.
+        if real is not None and (task := asyncio.current_task(real)) is not None:
+            asyncio._leave_task(real, task)
+            stack.callback(asyncio._enter_task, real, task)
+        asyncio._set_running_loop(stand_in)
+        stack.callback(asyncio._set_running_loop, real)
         yield
-    finally:
-        asyncio._set_running_loop(real)
