@@ -1,5 +1,11 @@
+import multiprocessing
 import os
 from urllib.parse import parse_qsl, urlsplit
+
+import django
+
+if django.VERSION < (6, 0):  # its parallel tests do not know Python's default, forkserver
+    multiprocessing.set_start_method("fork", force=True)
 
 URL = os.environ["PROBE_DATABASE"]
 ENGINE = "quorate.django.postgresql"
