@@ -90,6 +90,12 @@ def test_a_version_that_apt_lacks_is_refused_and_a_new_host_gets_that_of_the_dat
     assert plan.postgresql_versions([Found.parse(deployed(nodes[0])), Found.parse(FRESH)], None) == {15}
 
 
+def test_a_host_without_public_authorities_gets_them_before_the_version_of_a_restore_is_known(nodes):
+    found = Found.parse(FRESH + "has venv\nlacks ca-certificates")
+
+    assert plan.changes_of(nodes[0], found, set()).packages == ["ca-certificates"]
+
+
 def test_a_node_is_restarted_until_it_has_started_with_its_new_files(nodes, directory, tmp_path):
     """An earlier run may have failed between the files and the restart."""
     copy = shutil.copytree(directory, tmp_path / "cluster")

@@ -19,7 +19,11 @@ examine() {
   echo "system $(. /etc/os-release && echo "$ID ${VERSION_ID-}")"
   echo "machine $(hostname) $(cat /etc/machine-id /proc/sys/kernel/random/boot_id 2>/dev/null | tr -d '\n')"
   [ ! -d /run/systemd/system ] || echo "has systemd"
-  ! command -v apt-get >/dev/null || echo "has apt"
+  if command -v apt-get >/dev/null; then
+    echo "has apt"
+    # Without it, the client of S3 does not even start.
+    [ -e /etc/ssl/certs/ca-certificates.crt ] || echo "lacks ca-certificates"
+  fi
   "$PYTHON" -c 'import sys; print("python %d.%d" % sys.version_info[:2])' 2>/dev/null || true
   if "$PYTHON" -c 'import ensurepip' 2>/dev/null; then echo "has venv"; else needs_packages=yes; fi
   ! id quorate >/dev/null 2>&1 || echo "has user"

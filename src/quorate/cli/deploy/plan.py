@@ -79,6 +79,7 @@ def postgresql_versions(hosts: Sequence[Found], given: int | None) -> set[int]:
 def changes_of(wanted: Wanted, found: Found, versions: set[int]) -> Changes:
     """Return what a host lacks."""
     packages = [] if found.has("venv") or found.has("program") else ["python3-venv"]
+    packages += found.all("lacks")
     packages += [f"postgresql-{version}" for version in _missing_versions(wanted, found, versions)]
     paths = [path for path, content in wanted.files.items() if not found.has_file(path, content)]
     action = Action.START
