@@ -242,7 +242,7 @@ def test_requests_pass_gateway_and_sidecar_with_mutual_tls(node: Listen, db: Any
     mesh = ["--nodes", f"{dead},{node.http}", "--mtls", *files(tmp_path, "web")]
     instance = f"--port {local.port} --at {node.redis} --drain 0 --check /page".split()
     server = [sys.executable, "-m", "http.server", "-b", local.host, "-d", tmp_path, str(local.port)]
-    sidecar = f"sidecar web --listen {public} --upstream web --outbound {outbound}".split()
+    sidecar = f"mesh sidecar web --listen {public} --upstream web --outbound {outbound}".split()
     with (
         running(
             *QUORATE, "mesh", "register", "files", "--deep-check", "/absent", *instance, "--", *server
