@@ -3,6 +3,7 @@
 from common import reach
 
 from quorate.services.tickets import Duty, TicketSource, relay, statements
+from quorate.services.tickets.calls import QUEUE_LINE_MARK
 from quorate.services.tickets.evidence import RunEvidence
 from quorate.services.tickets.jobs import JobTicket
 from quorate.services.tickets.offers import Offer
@@ -22,12 +23,13 @@ def commit_jobs_alone(duty, rows, result, correct=Duty._commit_with_receipt):
         correct(duty, rows, result)
 
 
-DROP_JOBS = "WITH dropped AS (DELETE FROM quorate_tickets WHERE line = '' AND due_at <= now()) "
+IS_JOB = f"left(line, 1) IN ('', '{QUEUE_LINE_MARK}')"
+DROP_JOBS = f"WITH dropped AS (DELETE FROM quorate_tickets WHERE {IS_JOB} AND due_at <= now()) "
 BUGS = {
     "the sweep drops tickets": (
         statements,
         "READ_DUE",
-        DROP_JOBS + statements.READ_DUE.replace("%s", "%s AND line > ''"),
+        DROP_JOBS + statements.READ_DUE.replace("%s", f"%s AND NOT {IS_JOB}"),
     ),
     "rows commit before their receipt": (Duty, "_commit_with_receipt", commit_jobs_alone),
     "a job that is offered again keeps its key": (Offer, "_forget_jobs", answering(None)),
