@@ -13,7 +13,7 @@ from quorate.base.common.urls import split_url
 from quorate.kernel.errors import UsageError
 from quorate.races.points import has_django
 from quorate.races.simulated_node import has_embedded_tables
-from quorate.services.scopes import project_of
+from quorate.services import scopes
 
 T = TypeVar("T")
 
@@ -40,7 +40,7 @@ def user_keys(db: SyncDatabase) -> Iterator[bytes]:
     """Yield the keys that do not belong to a service, and those of Django's caches."""
     for start, end in ((None, b"quorate:"), (b"quorate;", None)):
         yield from (item.key for item in db.scan(start=start, end=end))
-    if project_of(db._inner).prefix_of_keys():  # the plain keys of tests have a prefix, which the caches lack
+    if scopes.project_of(db._inner).prefix_of_keys():  # the plain keys of tests have a prefix, which the caches lack
         yield from (item.key for item in db.scan(CACHE_PREFIX))
 
 
