@@ -167,4 +167,7 @@ def test_a_crash_at_any_point_of_an_exchange_leaves_each_copy_with_its_own_note(
         assert ((home.data / "new").exists(), home.note()) == (True, Note(secret="new"))
         assert "half rewound" in (home.path / "kept/77/copy.json").read_text()
     calls_left[0] = -1
+    for thread in threading.enumerate():  # `rmtree` fails if `os.rmdir` is exchanged while it runs
+        if thread.name == "deletion":
+            thread.join(30)
     assert call_count > 5
