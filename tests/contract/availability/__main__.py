@@ -17,6 +17,8 @@ from tests.contract.availability.trial import running_site
 
 # The site cannot be trusted to go on.
 BROKEN = "BROKEN"
+# A server can log hundreds of lines after the one that explains a pair, which may not fail a second time.
+LOG_LINE_COUNT = 5_000
 
 
 def verdict_on(sight, bounds):
@@ -46,7 +48,7 @@ def judged(title, site, judge, *arguments):
     """Return the title, the verdict and the reasons."""
     print(f"=== {title}, at {time.strftime('%X')}", flush=True)
     try:
-        with site.rig.showing_logs():
+        with site.rig.showing_logs(LOG_LINE_COUNT):
             return title, *judge(site, *arguments)
     except Exception:
         return title, BROKEN, [traceback.format_exc()]

@@ -285,8 +285,8 @@ class Rig:
             machine.environment = {"LD_PRELOAD": str(library), "HANGING_DISK": str(machine.hanging)}
 
     @contextlib.contextmanager
-    def showing_logs(self):
-        """Print what the nodes log during a block, which pytest shows after a failure."""
+    def showing_logs(self, line_count=80):
+        """Print the last lines that the nodes log during a block, which pytest shows after a failure."""
         files = [file for machine in self.machines.values() for file in (machine.log, machine.home / "postgresql.log")]
         offsets = {file: file.stat().st_size if file.exists() else 0 for file in files}
         try:
@@ -295,7 +295,7 @@ class Rig:
             for machine in self.machines.values():
                 for file in filter(Path.exists, (machine.log, machine.home / "postgresql.log")):
                     lines = file.read_bytes()[offsets.get(file, 0) :].decode(errors="replace").splitlines()
-                    print(f"--- node {machine.node}: {file.name}", *lines[-80:], sep="\n")
+                    print(f"--- node {machine.node}: {file.name}", *lines[-line_count:], sep="\n")
 
 
 @contextlib.contextmanager
