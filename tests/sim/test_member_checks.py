@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from quorate.kernel.errors import Refused
+from quorate.node.process.lifecycle import Lifecycle
 from quorate.node.server import Keyspace
 from tests.sim.test_rollout import operate as operate
 
@@ -90,6 +91,25 @@ def test_a_leaderless_keyspace_keeps_its_last_copies_and_its_levels(operate):
     for node, text in ((down, "would lose keys"), (healthy, "too few copies")):
         with pytest.raises(Refused, match=text):
             one.ask(leader, f"QUORATE.MEMBERS REMOVE {node}")
+
+
+def test_a_node_that_has_begun_to_stop_counts_as_down_for_the_restart_of_another(operate):
+    """It answers all checks until its PostgreSQL has stopped, and then the two would leave no majority."""
+    leader, healthy, stopping = roles(one := operate())
+    Lifecycle(one.cluster.live()[stopping], None, None)._stop()
+    one.node(healthy).actions[b"RESTART"] = lambda: asyncio.sleep(0, b"restarted")
+    one.run(asyncio.sleep(0.1))
+
+    with pytest.raises(Refused, match="no majority without this node"):
+        one.ask(healthy, "QUORATE.RESTART")
+    with pytest.raises(Refused, match=f"node {stopping} is stopping"):
+        one.run(one.rollout.restart(one.restart))
+    one.ask(leader, "QUORATE.DRAIN")
+    assert (one.restarted, one.cluster.leader()) == ([], healthy)
+
+    one.run(one.restart(stopping))
+    one.run(one.rollout.restart(one.restart))
+    assert sorted(one.restarted[1:]) == [1, 2, 3]
 
 
 def test_a_transfer_and_a_restart_respect_a_node_that_is_down(operate):

@@ -85,10 +85,10 @@ class Rollout:
                 node = min(left, key=self._lateness)
                 if (group := self._needed_by[node]) and not allows_downtime:
                     raise Refused(f"{group.decode()} has no quorum without node {node}; see --allow-downtime")
-                watches_postgresql = await self._release_postgresql(node, wait_s, allows_downtime=allows_downtime)
-                if watches_postgresql:
+                others = await self._release_postgresql(node, wait_s, allows_downtime=allows_downtime)
+                if others is not None:
                     await self._switch_over(node, allows_slot_loss=allows_slot_loss, may_end_sessions=may_end_sessions)
-                await self._restart_one(node, command, watches_postgresql=watches_postgresql)
+                await self._restart_one(node, command, others)
                 left.remove(node)
         except QuorateError as cause:
             raise Refused(f"the rollout stopped: {cause}. Nodes that remain: {left}") from cause
@@ -169,23 +169,23 @@ class Rollout:
         postgresql = self._postgresql()
         return node == postgresql.primary, node not in postgresql.missing_standbys, self._infos[node].role == "leader"
 
-    async def _release_postgresql(self, node: int, wait_s: float, *, allows_downtime: bool) -> bool:
-        """Return when a node may leave PostgreSQL. Return whether it must serve again after the restart."""
+    async def _release_postgresql(self, node: int, wait_s: float, *, allows_downtime: bool) -> StandbyCheck | None:
+        """Wait until a node may leave PostgreSQL. Return the check of the other copies; None if no commit needs any."""
         postgresql = self._postgresql()
         if node not in postgresql.members or (allows_downtime and not postgresql.can_commit):
-            return False
+            return None
         if postgresql.is_paused:
             raise Refused("PostgreSQL is paused, so its server would not start again; see `quorate postgresql resume`")
         if len(postgresql.members) < _POSTGRESQL_MEMBER_COUNT_MIN and not allows_downtime:
             raise Refused(f"PostgreSQL has no majority without node {node}; see --allow-downtime")
-        await self._until_standbys_replay(ignored_node=node)
+        await self._until_standbys_replay(others := StandbyCheck(ignored_node=node))
         if wait_s and (primary := self._postgresql().primary) in self._addresses:  # each port may carry sessions
             await wait_for_long_work(
                 lambda name, *args: self._ask(primary, b"QUORATE." + name, *args),
                 lambda line: self._report(f"node {node}: {line}"),
                 wait_s,
             )
-        return True
+        return others
 
     async def _switch_over(self, node: int, *, allows_slot_loss: bool, may_end_sessions: bool) -> None:
         """Return when a node does not have the primary, unless it is the only member."""
@@ -202,7 +202,6 @@ class Rollout:
 
         if self._postgresql().primary == node and len(self._postgresql().members) > 1:
             await (self._until(switch_over) if may_end_sessions else switch_over())
-            await self._until_standbys_replay(ignored_node=node)
 
     async def _report_drains(self, node: int, *, primary: int, since: Instant) -> None:
         """Name the sessions that the port of a primary has ended for the restart of a node."""
@@ -212,9 +211,7 @@ class Rollout:
                 for note in await self._ask(primary, b"QUORATE.POSTGRESQL", b"DRAINS", b"%d" % age_ms):
                     self._report(f"node {node}: {note.decode()}")
 
-    async def _until_standbys_replay(self, *, ignored_node: int = 0) -> None:
-        standbys = StandbyCheck(ignored_node)
-
+    async def _until_standbys_replay(self, standbys: StandbyCheck) -> None:
         async def check() -> None:
             await self._read_statuses()
             if obstacle := standbys.obstacle(self._postgresql()):
@@ -236,8 +233,10 @@ class Rollout:
         self._infos = {node: await self._status(node) for node in self._addresses}
 
     async def _restart_one(
-        self, node: int, command: Callable[[int, Address], Awaitable[None]] | None, *, watches_postgresql: bool
+        self, node: int, command: Callable[[int, Address], Awaitable[None]] | None, others: StandbyCheck | None
     ) -> None:
+        if others is not None:  # again, because a copy may have failed during the wait for long work or the switchover
+            await self._until_standbys_replay(others)
         await self._ask(node, b"QUORATE.DRAIN")
         await self._until_healthy()
         self._report(f"node {node}: restarting")
@@ -247,8 +246,8 @@ class Rollout:
         await self._until_healthy()
         await self._report_drains(node, primary=self._postgresql().primary, since=began_at)
         release = ""
-        if watches_postgresql:
-            await self._until_standbys_replay()
+        if others is not None:
+            await self._until_standbys_replay(StandbyCheck())
             release = f", PostgreSQL {(self._infos[node].postgresql or PostgresqlInfo()).release}"
         self._report(f"node {node}: caught up, version {self._infos[node].version}{release}")
 

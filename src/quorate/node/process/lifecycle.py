@@ -96,6 +96,7 @@ class Lifecycle:
     def _stop(self, *, wants_restart: bool = False) -> None:
         self.wants_restart = wants_restart
         self._is_stopping.set()
+        self._server.node.context.report(is_stopping=True)
 
     async def _follow_certificates(self) -> None:
         while self._certificates is not None:

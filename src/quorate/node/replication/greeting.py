@@ -46,11 +46,13 @@ class Condition(msgspec.Struct, frozen=True, array_like=True):
     keep_s: float = 0
     # Its version; empty before 0.7.0.
     release: str = ""
+    # It has begun an orderly stop. It still answers for seconds, or for minutes while its PostgreSQL writes its pages.
+    is_stopping: bool = False
 
     @property
     def is_fit(self) -> bool:
         """Whether the node should lead, and be given more data."""
-        return not (self.is_rejoining or self.is_damaged or self.is_slow)
+        return not (self.is_rejoining or self.is_damaged or self.is_slow or self.is_stopping)
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True):

@@ -61,8 +61,12 @@ class Handover:
         return design.name.encode() if is_needed else None
 
     def _problems(self, targets: dict[str, int]) -> Iterator[str]:
-        if self._context.links.conditions[self._node].is_rejoining:
+        links = self._context.links
+        if links.conditions[self._node].is_rejoining:
             yield f"node {self._node} is getting its data back"
+        for node, condition in links.conditions.items():
+            if condition.is_stopping and (node == self._node or links.is_up(node)):
+                yield f"node {node} is stopping"
         for name, machine, _transfer in self._seats():
             if machine.leader is None:
                 yield f"{name} has no leader"

@@ -310,9 +310,13 @@ class Members:
                 raise NotLeader(f"one node must lead all groups; ask the leader at {self._leader_address()}")
 
     def check_restart(self) -> None:
-        """Raise Refused if a group or range needs this node for its majority, because other nodes are down."""
-        me, others = self._env.node, list(filter(self._links.is_up, self.peers()))
-        others = [node for node in others if not self._links.conditions[node].is_rejoining]
+        """Raise Refused if a group or range needs this node for its majority, because others are down or stopping."""
+        me, conditions = self._env.node, self._links.conditions
+        others = [
+            node
+            for node in filter(self._links.is_up, self.peers())
+            if not (conditions[node].is_rejoining or conditions[node].is_stopping)
+        ]
         for name, machine, _transfer in (seat for part in self._parts.values() for seat in part.seats()):
             voters = machine.configuration.voters
             away = [node for node in voters if node != me and node not in others]
