@@ -126,8 +126,8 @@ class Resolver:
         loop, lookup = asyncio.get_running_loop(), self._lookup(host)
         if not lookup.task.done():
             await asyncio.wait([lookup.task], timeout=max(0, lookup.began_s + _WAIT_S - loop.time()))
-        if host not in _known.names:
-            await asyncio.wait([lookup.task])
+        while host not in _known.names and not lookup.task.done():  # `assume` or another resolver may be quicker
+            await asyncio.wait([lookup.task], timeout=_WAIT_S)
         name = _known.names.get(host)
         failure = lookup.task.result() if lookup.task.done() else TimeoutError("the name server is slow")
         if name is None:

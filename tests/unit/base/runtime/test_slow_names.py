@@ -91,6 +91,20 @@ def test_nodes_connect_with_a_slow_name_server_and_later_do_not_wait_for_it(name
         assert started[1].is_up(NodeId(2))
 
 
+def test_a_caller_that_waits_for_a_lookup_gets_a_stored_address_as_soon_as_that_is_assumed(names):
+    """A node that has restarted would otherwise stay without its peers until its next attempt."""
+
+    async def main():
+        waiting = asyncio.create_task(resolver.Resolver().addresses("db"))
+        await asyncio.sleep(2)
+        resolver.Resolver().assume("db", ["10.0.0.7"])
+        return await asyncio.wait_for(waiting, 0.5)
+
+    with World(1) as world:
+        names.answer, names.delay_s = socket.EAI_AGAIN, 10
+        assert world.run(main()) == ["10.0.0.7"]
+
+
 def test_the_first_request_of_a_client_outlasts_a_dead_first_name_server(names):
     async def main():
         client = new_client(world)
