@@ -36,6 +36,22 @@ def test_a_changing_cause_is_told_once_and_another_kind_of_problem_once_more():
     assert [deliver(ledger, now_s) for now_s in (330, 360, 420)] == [[], ["end"], []]
 
 
+def test_the_same_problem_is_told_again_if_it_reaches_another_node_or_has_another_effect():
+    ledger, nodes = Ledger({}, 0), range(1, 7)
+    disks = [Problem(f"node {node}: the disk is short of space", "QuorateDiskShort") for node in nodes]
+    told = [deliver(ledger, 200 * count + wait_s, *disks[:count]) for count in nodes for wait_s in (0, 60, 120)]
+    assert told == [sizes for count in nodes for sizes in ([], [count], [])]
+
+    def lost(effect, *peers):
+        return [
+            Problem(f"node 1: node {peer} is not reachable", "QuoratePeerUnreachable", effect=effect) for peer in peers
+        ]
+
+    ledger, first, both = Ledger({}, 0), lost("writes go on", 5), lost("one more failure stops writes", 4, 5)
+    assert [deliver(ledger, now_s, *first) for now_s in (0, 60)] == [[], [1]]
+    assert [deliver(ledger, now_s, *both) for now_s in (120, 180, 240)] == [[], [2], []]
+
+
 def test_a_short_problem_a_note_and_one_that_a_peer_has_told_are_not_told():
     ledger, peer, problem = Ledger({}, 0), Ledger({}, 0), stale("a backup failed")
     note = Problem("it has restarted", is_note=True)

@@ -2,7 +2,8 @@
 
 All problems of one alert share their messages. One is due when a new kind of problem has lasted for the wait of its
 alert, and another when all that were told have been absent for a while. A kind is the first words of a text without its
-numbers, so a count or a cause that changes is not told again.
+numbers, so a count or a cause that changes is not told again. But its node and its effect on the site belong to it: a
+second disk that fills, or a second lost peer after which no failure is tolerated, is worse than what was told.
 """
 
 import re
@@ -14,7 +15,9 @@ from quorate.base.common.problems import meaning_of
 
 END_WAIT_S: Final = 60
 _KIND_WORD_COUNT: Final = 5
+# The same kind on several nodes counts once, so that one fault of all nodes hides no other.
 _KIND_COUNT_MAX: Final = 5
+_NODE: Final = re.compile(r"^node \d+: ")
 
 
 class Message(NamedTuple):
@@ -28,8 +31,9 @@ class Message(NamedTuple):
 
 def kind_of(problem: Problem) -> str:
     """Return what stays the same while a problem lasts."""
-    text = re.sub(r"^node \d+: ", "", problem.text)
-    return " ".join(re.findall(r"[^\W\d]+", text)[:_KIND_WORD_COUNT])
+    text = _NODE.sub("", problem.text)
+    words = " ".join(re.findall(r"[^\W\d]+", text)[:_KIND_WORD_COUNT])
+    return f"{problem.text.removesuffix(text)}{words}; {problem.effect}"
 
 
 class Ledger:
@@ -67,7 +71,8 @@ class Ledger:
         for alert, problems in self._present.items():
             known = {kind for told in (self.told, *told_by_peers) for kind in told.get(alert, ())}
             lasting = [one for one in problems if now_s - self._since_s[alert, kind_of(one)] >= meaning_of(one).wait_s]
-            if len(known) < _KIND_COUNT_MAX and any(kind_of(problem) not in known for problem in lasting):
+            has_room = len({_NODE.sub("", kind) for kind in known}) < _KIND_COUNT_MAX
+            if has_room and any(kind_of(problem) not in known for problem in lasting):
                 yield Message(alert, problems)
 
     def ends(self, now_s: float) -> Iterator[Message]:
