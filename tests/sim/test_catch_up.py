@@ -9,6 +9,7 @@ import pytest
 from quorate.client import Connection
 from quorate.kernel import marks, milliseconds, seconds
 from quorate.kernel.errors import OperationError
+from quorate.node.doors.http import health
 from quorate.node.doors.http.health import probe
 from quorate.node.replication import log_holds, snapshots
 from quorate.node.server import Keyspace, Placement, Replication, Storage, catch_up, checkpoints, raft_part
@@ -137,6 +138,26 @@ def test_one_snapshot_is_enough_although_it_outlasts_checkpoints_and_its_link_br
         marks.expect("ranges: resumed a snapshot") if "keyspaces" in options else marks.expect("snapshots: resumed")
     )
     with running(**options) as (site, run), resumed:
+        run(main())
+
+
+@pytest.mark.parametrize("design", ["raft", "multipaxos"])
+def test_a_node_that_catches_up_from_the_log_is_not_ready_until_it_is_near(design, monkeypatch):
+    """Its own commit index is as old as its state, so a load balancer would send it reads that must wait."""
+
+    async def main():
+        await site.fall_behind()
+        await asyncio.sleep(0.4)
+        status, text = site.readiness()
+        assert (status, text.split()[1:]) == (503, ["entries", "behind"])
+        site.world.links.policies.clear()
+        await site.write_until(lambda: site.lag() < 4)
+        assert site.total("snapshots_received") == 0
+        await site.check_copies()
+
+    monkeypatch.setattr(health, "_LAG_COUNT_MAX", 10)
+    monkeypatch.setitem(globals(), "STORAGE", Storage(reserve_bytes=0, free_bytes_min=0))
+    with running(design=design) as (site, run):
         run(main())
 
 

@@ -63,7 +63,7 @@ def ordered(
             with_liars(make, options),
             scope,
             observe=committed,
-            ignore=("now", "rng", "settings", "_announced", *ignore),
+            ignore=("now", "rng", "settings", "_announced", "leader_commit_index", *ignore),
         )
         safe = (AGREEMENT, x.always("epochs never fall", _are_epochs_ordered))
         goals = (PROGRESS,) if calls else ()

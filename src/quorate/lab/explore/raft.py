@@ -15,7 +15,7 @@ from quorate.protocols.raft import Raft, RaftConfig, RaftRecord
 # Without pre-vote, check-quorum and leases no decision of Raft depends on these: status, clocks and deadlines.
 _IGNORED: Final = (
     "now", "_election_deadline", "_election_timeout", "heard_at", "rounds", "leased_at", "asked_at", "_announced",
-    "rng",
+    "rng", "leader_commit_index",
 )  # fmt: skip
 
 

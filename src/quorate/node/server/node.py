@@ -54,7 +54,7 @@ from quorate.node.server.routing import (
 from quorate.node.server.space import DiskSpace
 from quorate.node.server.splits import SplitWatch
 from quorate.node.server.sql.desk import Desk
-from quorate.node.server.status import has_etcd_keys, keyspace_infos, node_info
+from quorate.node.server.status import has_etcd_keys, keyspace_infos, missing_count, node_info
 from quorate.node.server.timekeeping import Timekeeping
 from quorate.node.storage import Base, WriteAheadLog
 from quorate.node.store import Caller, Change, Command, NodeInfo, ReplyError, key_counters
@@ -530,6 +530,7 @@ class Node:
             "frames_dropped": self.links.dropped_count,
             "peers_refused": self.links.refused_count,
             "snapshots_receiving": sum(one.snapshots.is_receiving for one in self.replicas.values()),
+            "entries_missing": max(map(missing_count, self.replicas.values()), default=0),
             "longest_turn_ms": self.turn.longest // 1_000_000,
             **key_counters([replica.state for replica in self.replicas.values()]),
             **self.eviction.counters(),

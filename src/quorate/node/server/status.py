@@ -149,6 +149,11 @@ def _role(members: Members) -> str:
     return "witness" if first.is_witness else "learner" if is_learner else first.group.role
 
 
+def missing_count(replica: Replica) -> int:
+    """Return how many entries the leader of a group has committed beyond this node."""
+    return max(0, replica.machine.leader_commit_index - replica.machine.commit_index)
+
+
 def has_etcd_keys(replica: Replica) -> bool:
     """Return whether a group has keys of the etcd port. Its state exists as soon as that port was open."""
     space = replica.state.system_space

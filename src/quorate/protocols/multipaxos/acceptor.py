@@ -133,6 +133,7 @@ class Acceptor(BasicReplicator):
         if is_new or message.round:
             self._emit(SetTimer(SILENCE, self.settings.election_timeout))
         self._promise(ballot)
+        self.leader_commit_index = message.commit_index
         self._learn_from(message)
         if self.votes and not self._has_room():
             entries = tuple(entry for entry in entries if entry.index <= self.commit_index + 1)

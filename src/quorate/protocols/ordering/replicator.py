@@ -36,6 +36,8 @@ class Replicator(Machine):
 
     node: NodeId
     commit_index: LogIndex
+    # The last one that a leader has sent, for the status. It is ahead while this node catches up, and decides nothing.
+    leader_commit_index = LogIndex(0)
     # Set by the host while clients of this node wait for changes. A protocol may then commit here sooner.
     has_listeners = False
 

@@ -18,6 +18,7 @@ class Following(RaftState):
             marks.hit("raft: refused an old leader")
             self._send(sender, AppendResult(self.term, success=False, match_index=LogIndex(0), round=message.round))
         elif self._follows(sender):
+            self.leader_commit_index = message.commit_index
             self._take_entries(sender, message)
 
     def _follows(self, sender: NodeId) -> bool:

@@ -118,7 +118,7 @@ def _refusing_port(info: NodeInfo) -> Iterator[Problem]:
 
 
 def _readiness_problem(info: NodeInfo) -> str | None:
-    lag_count = info.commit_index - info.applied_index
+    lag_count = info.commit_index - info.applied_index + info.counters.get("entries_missing", 0)
     slow = f"{lag_count} entries behind" if lag_count > _LAG_COUNT_MAX else None
     # The commit index of such a node is as old as its state.
     late = "it is receiving a snapshot" if info.counters.get("snapshots_receiving") else None

@@ -61,6 +61,7 @@ NODE: Final = {
     "snapshots_resumed_total": "Times that this node continued a snapshot for a peer after a part of it was lost.",
     "snapshots_sending": "Snapshots that this node is sending.",
     "snapshots_receiving": "Snapshots that this node is receiving.",
+    "entries_missing": "Committed entries that this node has yet to receive, in the group that lacks the most.",
     "snapshot_sent_bytes_total": "Bytes of snapshots sent to peers, without repetitions.",
     "snapshot_received_bytes_total": "Bytes of snapshots received from peers.",
     "log_spool_bytes": "Compacted entries that are kept on disk for peers that are catching up.",
