@@ -20,9 +20,10 @@ ENVOY = b'{"resource_names": ["web"]}'
 
 async def exchange(bed, port, data):
     reader = asyncio.StreamReader()
-    protocol = asyncio.StreamReaderProtocol(reader, lambda _reader, writer: writer.write(data))
-    await bed.env.streams.connect(Address(bed.host_of(3).ip, port), lambda: protocol)
-    with contextlib.closing(protocol._transport):
+    protocol = asyncio.StreamReaderProtocol(reader)
+    transport = await bed.env.streams.connect(Address(bed.host_of(3).ip, port), lambda: protocol)
+    with contextlib.closing(transport):
+        transport.write(data)
         return await (reader.read() if port == 80 else reader.readexactly(int.from_bytes(await reader.readexactly(2))))
 
 
