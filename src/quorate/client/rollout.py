@@ -86,9 +86,12 @@ class Rollout:
                 if (group := self._needed_by[node]) and not allows_downtime:
                     raise Refused(f"{group.decode()} has no quorum without node {node}; see --allow-downtime")
                 others = await self._release_postgresql(node, wait_s, allows_downtime=allows_downtime)
+                if node == self._postgresql().primary and len(left) > 1:  # it has taken over during that wait
+                    continue
                 if others is not None:
                     await self._switch_over(node, allows_slot_loss=allows_slot_loss, may_end_sessions=may_end_sessions)
-                await self._restart_one(node, command, others)
+                    await self._until_standbys_replay(others)
+                await self._restart_one(node, command, watches_postgresql=others is not None)
                 left.remove(node)
         except QuorateError as cause:
             raise Refused(f"the rollout stopped: {cause}. Nodes that remain: {left}") from cause
@@ -185,6 +188,7 @@ class Rollout:
                 lambda line: self._report(f"node {node}: {line}"),
                 wait_s,
             )
+            await self._until_standbys_replay(others)  # a copy may have failed meanwhile
         return others
 
     async def _switch_over(self, node: int, *, allows_slot_loss: bool, may_end_sessions: bool) -> None:
@@ -233,10 +237,8 @@ class Rollout:
         self._infos = {node: await self._status(node) for node in self._addresses}
 
     async def _restart_one(
-        self, node: int, command: Callable[[int, Address], Awaitable[None]] | None, others: StandbyCheck | None
+        self, node: int, command: Callable[[int, Address], Awaitable[None]] | None, *, watches_postgresql: bool
     ) -> None:
-        if others is not None:  # again, because a copy may have failed during the wait for long work or the switchover
-            await self._until_standbys_replay(others)
         await self._ask(node, b"QUORATE.DRAIN")
         await self._until_healthy()
         self._report(f"node {node}: restarting")
@@ -246,7 +248,7 @@ class Rollout:
         await self._until_healthy()
         await self._report_drains(node, primary=self._postgresql().primary, since=began_at)
         release = ""
-        if others is not None:
+        if watches_postgresql:
             await self._until_standbys_replay(StandbyCheck())
             release = f", PostgreSQL {(self._infos[node].postgresql or PostgresqlInfo()).release}"
         self._report(f"node {node}: caught up, version {self._infos[node].version}{release}")

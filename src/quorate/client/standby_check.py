@@ -56,6 +56,8 @@ class StandbyCheck:
         """Return what is still missing, given the newest answer; empty if nothing is."""
         if not info.is_serving:
             return "PostgreSQL does not serve"
+        if info.successor:
+            return f"a switchover to node {info.successor} is in progress"
         if info.load is None:
             return "the primary of PostgreSQL does not answer"
         if info.epoch != self._epoch:

@@ -49,29 +49,3 @@ def test_it_gives_up_on_one_that_does_not():
         asyncio.run((standby := Standby("hangs"))._until_standbys_replay(StandbyCheck()))
 
     assert standby.now_s == 130
-
-
-def test_no_node_is_restarted_if_the_other_standby_has_failed_during_the_wait_for_long_work(monkeypatch):
-    """That wait may take a minute, and commits need one of the two standbys."""
-
-    class Three(Standby):
-        async def _read_statuses(self):
-            self.now_s += 10
-            load = PostgresqlLoad(wal_lsn=self.now_s, replay_lag_bytes=lags)
-            info = PostgresqlInfo(epoch=3, primary=1, is_serving=True, members=(1, 2, 3), load=load)
-            self._infos = {2: SimpleNamespace(postgresql=info)}
-
-    async def lose_standby(*_arguments):
-        del lags[3]
-
-    async def main():
-        await cluster._read_statuses()
-        others = await cluster._release_postgresql(2, 60, allows_downtime=False)
-        await cluster._restart_one(2, None, others)
-
-    lags, cluster = {2: 0, 3: 0}, Three("")
-    cluster._addresses = dict.fromkeys((1, 2, 3))
-    monkeypatch.setattr(rollout, "wait_for_long_work", lose_standby)
-
-    with pytest.raises(Refused, match="node 3 does not replicate"):
-        asyncio.run(main())

@@ -160,6 +160,8 @@ class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     # 0 during an election.
     primary: int = 0
     is_serving: bool = False
+    # The member to which a switchover is in progress; 0 if there is none.
+    successor: int = 0
     members: tuple[int, ...] = ()
     # For each node: the address for applications, and that of its own server.
     ports: dict[int, str] = {}

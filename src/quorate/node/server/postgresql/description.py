@@ -40,6 +40,7 @@ def describe_postgresql(
         primary=record.primary,
         is_serving=record.is_serving,
         is_paused=record.is_paused,
+        successor=record.preferred,
         members=record.members,
         ports={node: entry.port for node, entry in entries.items()},
         servers={node: entry.server for node, entry in entries.items()},
