@@ -93,12 +93,14 @@ def import_(
         may_bypass_row_security=bypass_row_security,
         may_have_stale_search=stale_search,
     )
-    if check and not live:
-        free_bytes = least_free_bytes(info, ask_infos(access))
-        _check(source, importer, staging, size_bytes=facts.size_bytes, free_bytes=free_bytes)
-        return
     if not live:
-        print_settings(info, name, owner, importer.run(), authority)
+        with staging.control:
+            free_bytes = least_free_bytes(info, ask_infos(access)) + staging.leftover_bytes()
+        if check:
+            _check(source, importer, staging, size_bytes=importer.size_bytes, free_bytes=free_bytes)
+        else:
+            _require_room(importer.size_bytes, free_bytes)
+            print_settings(info, name, owner, importer.run(), authority)
         return
     options = LiveOptions(
         only_checks=check,
@@ -130,6 +132,12 @@ def _check(source: Place, importer: Import, staging: Staging, *, size_bytes: int
         raise Refused("nothing was changed. Remove the obstacles above, and repeat the command")
     limit = f" in the schema; its rows and functions were not rehearsed, which needs PostgreSQL {SOURCE_VERSION_MIN}"
     echo("no obstacles" if has_rehearsed_rows else f"no obstacles{limit}", err=True)
+
+
+def _require_room(size_bytes: int, free_bytes: int) -> None:
+    """Raise Refused for a copy that would fill a disk, which makes all databases of the cluster read-only."""
+    if obstacle := next(of_room(size_bytes, free_bytes), None):
+        raise Refused(f"nothing was imported, because {obstacle.text}")
 
 
 def _require_usable_name(name: str) -> None:

@@ -87,7 +87,7 @@ def import_live(
         plan=Plan(wal_bytes_max, {} if options.is_one_way else way_back),
         has_wal_limit=bool(options.wal_limit),
         redirects=options.redirects,
-        size_bytes=facts.size_bytes,
+        size_bytes=importer.size_bytes,
         free_bytes=least_free_bytes(info, infos),
         silent_nodes=tuple(node for node in sorted(info.ports) if node not in infos),
         report=partial(echo, err=True),

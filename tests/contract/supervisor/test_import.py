@@ -1,14 +1,17 @@
 """`quorate postgresql import`, from a server on which the login is not a superuser, as at a hosting provider."""
 
 import contextlib
+import inspect
 import re
 import tempfile
+from functools import partial
 from pathlib import Path
 
 import psycopg
 import pytest
 from msgspec.structs import replace
 
+from quorate.cli import postgresql_import
 from quorate.cli.postgresql_access import ask_info, superuser_session
 from quorate.kernel.errors import Refused
 from quorate.postgresql.imports import comparison
@@ -292,6 +295,23 @@ def test_a_prepared_transaction_of_the_source_fails_the_import(rig, provider):
     assert "equal to the source" in rig.cli(f"quorate postgresql import '{url}'")
 
 
+def test_a_source_that_would_fill_a_disk_is_refused_unless_its_large_schema_is_left_out(
+    rig, primary, provider, monkeypatch
+):
+    logs = "CREATE SCHEMA logs; CREATE TABLE logs.lines AS SELECT repeat('x', 1000) FROM generate_series(1, 30000)"
+    url = new_source(provider, "large", f"CREATE TABLE notes AS SELECT 1 AS id; {logs}; ANALYZE")
+    names = names_in(primary)
+    monkeypatch.setattr(postgresql_import, "least_free_bytes", lambda *_: 20 << 20)
+    run = partial(inspect.unwrap(postgresql_import.import_), url, rig.access())
+
+    with pytest.raises(Refused, match=r"nothing was imported, because the copy needs about 4\d.\d MiB"):
+        run()
+    assert names_in(primary) == names
+
+    run(exclude_schema=["logs"])
+    assert "large" in names_in(primary)
+
+
 def test_only_the_copy_of_an_import_that_has_ended_is_removed(rig, primary, provider):
     url = new_source(provider, "again", "CREATE TABLE notes AS SELECT 1 AS id")
     command, staging = f"quorate postgresql import '{url}'", staging_for(rig, "again")
@@ -304,6 +324,7 @@ def test_only_the_copy_of_an_import_that_has_ended_is_removed(rig, primary, prov
         staging.create("")
         assert "another import into again is running" in rig.cli(command, status=1)
         assert staging.name in names_in(primary, "SELECT datname FROM pg_database")
+        assert staging.leftover_bytes() > 1 << 20
 
     printed = rig.cli(command)
     assert staging.name not in names_in(primary)

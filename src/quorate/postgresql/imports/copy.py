@@ -102,6 +102,12 @@ class Import:
         """The schemas and the extensions that are left out."""
         return tuple(sorted(self._excluded_schemas)), tuple(sorted(self._excluded_extensions))
 
+    @property
+    def size_bytes(self) -> int:
+        """The size of the source without the schemas that are left out."""
+        facts = self._facts
+        return max(0, facts.size_bytes - sum(facts.schema_bytes.get(name, 0) for name in {*self._excluded_schemas}))
+
     def introduce(self) -> None:
         """Report what the source is."""
         facts = self._facts
@@ -111,7 +117,7 @@ class Import:
 
     def report_expected_time(self) -> None:
         """Report how long the copy, its indexes and the comparison will take."""
-        minute_count = max(1, round(self._facts.size_bytes / _USUAL_BYTES_PER_S / 60))
+        minute_count = max(1, round(self.size_bytes / _USUAL_BYTES_PER_S / 60))
         span = f"{minute_count} min" if minute_count < 120 else f"{minute_count / 60:.1f} h"
         self._report(f"expect about {span}, if the link and the disks carry {size_text(_USUAL_BYTES_PER_S)} a second")
 

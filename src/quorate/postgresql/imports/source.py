@@ -28,6 +28,9 @@ SELECT json_build_object(
   'database', to_json(d),
   'encoding', pg_encoding_to_char(d.encoding),
   'size_bytes', pg_database_size(d.oid),
+  'schema_bytes', (SELECT json_object_agg(nspname, page_count * current_setting('block_size')::int) FROM (
+    SELECT nspname, sum(c.relpages::bigint + coalesce(t.relpages, 0)) AS page_count FROM pg_class c
+    JOIN pg_namespace n ON n.oid = c.relnamespace LEFT JOIN pg_class t ON t.oid = c.reltoastrelid GROUP BY 1) AS sizes),
   'extensions', ARRAY(SELECT ARRAY[extname, nspname] FROM pg_extension e JOIN pg_namespace n ON n.oid = extnamespace
     ORDER BY e.oid),
   'extension_schema_oids', (SELECT coalesce(json_object_agg(extname, extnamespace::text), '{{}}') FROM pg_extension),
@@ -87,6 +90,8 @@ class Facts(msgspec.Struct, frozen=True):
     database: _Database
     encoding: str
     size_bytes: int
+    # By name, as of the last VACUUM or ANALYZE. The exact sizes would wait for the locks on the tables.
+    schema_bytes: dict[str, int]
     # The name and the schema of each, in the order of their creation.
     extensions: list[tuple[str, str]]
     # By the name of the extension.

@@ -131,6 +131,11 @@ class Staging:
         """Return whether the cluster has a role."""
         return bool(self.control.rows(f"SELECT FROM pg_roles WHERE rolname = {quoted_text(name)}"))
 
+    def leftover_bytes(self) -> int:
+        """Return the size of the copy of an import that was killed. `create` frees that room."""
+        size = self.control.value(f"SELECT sum(pg_database_size(oid)) FROM pg_database WHERE datname = '{self.name}'")
+        return int(size or 0)
+
     def _has_database(self, name: str) -> bool:
         return bool(self.control.rows(f"SELECT FROM pg_database WHERE datname = {quoted_text(name)}"))
 
