@@ -42,6 +42,7 @@ def restore_table(
 ) -> None:
     """Bring a table of PostgreSQL with its partitions back into a new schema, and compare its rows."""
     from quorate.cli.postgresql_access import authority_of, check_name, current_info, superuser_session
+    from quorate.cli.postgresql_live_import import ask_infos, least_free_bytes, require_room
     from quorate.node.backups.postgresql.table_copy import TableCopy
     from quorate.postgresql.session import Session
 
@@ -50,7 +51,7 @@ def restore_table(
     with superuser_session(access, info, database) as live:
         schema, name = _parts_of(live, table)
         if into == schema or live.value(f"SELECT 1 FROM pg_namespace WHERE nspname = '{into}'"):
-            raise UsageError(f"--into must name a new schema, but {into} is in use; drop it, or give another name")
+            raise UsageError(f"--into must name a new schema, but {into} is in use; give another name")
         if before_us is None:
             before_us = _last_removal_us(open_timeline(location, backup_key).repository, live, schema, name)
     with (
@@ -61,7 +62,12 @@ def restore_table(
     ):
         names = {"schema": schema, "name": name, "new_schema": into}
         for line in TableCopy(
-            programs=copy.programs, past=past, live=live, authority=authority_of(access, info), **names
+            programs=copy.programs,
+            past=past,
+            live=live,
+            authority=authority_of(access, info),
+            require_room=lambda size_bytes: require_room(size_bytes, least_free_bytes(info, ask_infos(access))),
+            **names,
         ).run():
             echo(line)
 

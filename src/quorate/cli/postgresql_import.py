@@ -16,7 +16,7 @@ from quorate.cli.postgresql_access import (
     print_settings,
     superuser_session,
 )
-from quorate.cli.postgresql_live_import import LiveOptions, ask_infos, import_live, least_free_bytes
+from quorate.cli.postgresql_live_import import LiveOptions, ask_infos, import_live, least_free_bytes, require_room
 from quorate.cli.postgresql_move import newest_clients
 from quorate.kernel.errors import Refused, UsageError
 from quorate.postgresql.imports.clients import Clients, Place, choose_clients, installed_clients
@@ -99,7 +99,7 @@ def import_(
         if check:
             _check(source, importer, staging, size_bytes=importer.size_bytes, free_bytes=free_bytes)
         else:
-            _require_room(importer.size_bytes, free_bytes)
+            require_room(importer.size_bytes, free_bytes)
             print_settings(info, name, owner, importer.run(), authority)
         return
     options = LiveOptions(
@@ -132,12 +132,6 @@ def _check(source: Place, importer: Import, staging: Staging, *, size_bytes: int
         raise Refused("nothing was changed. Remove the obstacles above, and repeat the command")
     limit = f" in the schema; its rows and functions were not rehearsed, which needs PostgreSQL {SOURCE_VERSION_MIN}"
     echo("no obstacles" if has_rehearsed_rows else f"no obstacles{limit}", err=True)
-
-
-def _require_room(size_bytes: int, free_bytes: int) -> None:
-    """Raise Refused for a copy that would fill a disk, which makes all databases of the cluster read-only."""
-    if obstacle := next(of_room(size_bytes, free_bytes), None):
-        raise Refused(f"nothing was imported, because {obstacle.text}")
 
 
 def _require_usable_name(name: str) -> None:

@@ -27,7 +27,7 @@ from quorate.postgresql.moves.connections import (
     title_of,
 )
 from quorate.postgresql.moves.link import Link
-from quorate.postgresql.moves.obstacles import SOURCE_VERSION_MIN
+from quorate.postgresql.moves.obstacles import SOURCE_VERSION_MIN, of_room
 from quorate.postgresql.moves.record import Plan, Scope
 from quorate.postgresql.session import NO_TIMEOUTS, SqlFailed, quoted_text
 
@@ -114,6 +114,12 @@ def ask_infos(access: Access) -> dict[int, PostgresqlInfo]:
 def least_free_bytes(info: PostgresqlInfo, infos: dict[int, PostgresqlInfo]) -> int:
     """Return the room of the fullest member that has answered."""
     return min(infos[node].free_bytes for node in info.members if node in infos)
+
+
+def require_room(size_bytes: int, free_bytes: int) -> None:
+    """Raise Refused for a copy that would fill a disk, which makes all databases of the cluster read-only."""
+    if obstacle := next(of_room(size_bytes, free_bytes), None):
+        raise Refused(f"nothing was changed, because {obstacle.text}")
 
 
 def _wal_bytes_max(source: Link, text: str, facts: Facts) -> int:

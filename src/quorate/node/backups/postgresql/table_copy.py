@@ -1,16 +1,19 @@
 """Brings a table with its partitions from a private copy into a new schema of the running database.
 
 The copy is changed first, so that `pg_dump` writes nothing outside that schema, and nothing that acts on other tables.
+That drops no table, column or type, because the copy is also the reference for the comparison.
 """
 
+import secrets
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
 from quorate.kernel.errors import Corrupt, Refused, UsageError
+from quorate.node.backups.postgresql.owners import login_of_owner
 from quorate.node.backups.postgresql.removals import TREE
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.session import Login, Session, quoted_name, quoted_text
@@ -20,7 +23,8 @@ _SETTINGS: Final = """SET search_path = pg_catalog; SET statement_timeout = 0; S
 SET DateStyle = 'ISO'; SET IntervalStyle = 'postgres'; SET extra_float_digits = 3; SET bytea_output = 'hex';
 SET lc_monetary = 'C'"""
 _WRITABLE: Final = "SET default_transaction_read_only = off; SET session_replication_role = replica"
-_OWNER: Final = "SELECT relowner::regrole FROM tree JOIN pg_class USING (oid) LIMIT 1"
+_OWNER: Final = "SELECT pg_get_userbyid(relowner) FROM (TABLE tree LIMIT 1) AS root JOIN pg_class USING (oid)"
+_SIZE: Final = "SELECT sum(pg_total_relation_size(oid)) FROM tree"
 # What is left out, and the statement that removes it.
 _TIES: Final = """SELECT format('ALTER TABLE %s ADD CONSTRAINT %I %s', conrelid::regclass, conname,
     pg_get_constraintdef(oid)), format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname)
@@ -56,16 +60,21 @@ class TableCopy:
     schema: str
     name: str
     new_schema: str
+    # Gets the size of the table with its indexes, and raises Refused if a node has no room for that.
+    require_room: Callable[[int], None]
 
     def run(self) -> Iterator[str]:
         """Yield a report. Raise UsageError or Refused if nothing was changed, and Corrupt if the rows differ."""
         self.past.rows(f"{_WRITABLE}; {_SETTINGS}")
         self.live.rows(_SETTINGS)
+        if not (owners := self._ask(self.schema, _OWNER)):
+            raise UsageError(f"there was no table {self.schema}.{self.name} at that time; nothing was changed")
+        self.require_room(int(self._ask(self.schema, _SIZE)[0][0]))
         left_out = self._isolate()
         with TemporaryDirectory(prefix="quorate-table-") as scratch:
             dump, only = Path(scratch, "dump"), f"--schema={quoted_name(self.new_schema)}"
             self._run("pg_dump", self.past.login, only, "--format=custom", "--no-publications", f"--file={dump}")
-            self._run("pg_restore", self.live.login, "--single-transaction", str(dump))
+            self._load(dump, owners[0][0])
         row_count, sums = 0, self._ask(self.new_schema, _SUMS)
         for statement, table in sums:
             if (expected := self.past.rows(statement)) != self.live.rows(statement):
@@ -82,10 +91,10 @@ class TableCopy:
 
     def _isolate(self) -> list[str]:
         """Move the table of the copy to the new schema. Return the statements for what it has lost on the way."""
-        if not (owners := self._ask(self.schema, _OWNER)):
-            raise UsageError(f"there was no table {self.schema}.{self.name} at that time; nothing was changed")
         target = quoted_name(self.new_schema)
-        self.past.rows(f"DROP SCHEMA IF EXISTS {target} CASCADE; CREATE SCHEMA {target} AUTHORIZATION {owners[0][0]}")
+        if self.past.value(f"SELECT to_regnamespace({quoted_text(target)})"):  # it may have a type or a partition
+            self.past.rows(f"ALTER SCHEMA {target} RENAME TO former_{secrets.token_hex(4)}")
+        self.past.rows(f"CREATE SCHEMA {target}")
         for (statement,) in self._ask(self.schema, _DETACHING):
             self.past.rows(statement)
         ties = self._ask(self.schema, _TIES)
@@ -101,6 +110,18 @@ class TableCopy:
             if not self.live.value(f"SELECT to_regclass({quoted_text(name)})") and not name.startswith(own):
                 self.past.rows(f"ALTER SEQUENCE {name} OWNED BY NONE; ALTER SEQUENCE {name} SET SCHEMA {target}")
         return [definition for definition, _statement in ties]
+
+    def _load(self, dump: Path, owner: str) -> None:
+        """Checks and generated columns call the functions of the application, so no superuser may load the rows."""
+        live, target = self.live, quoted_name(self.new_schema)
+        options = ("--single-transaction", "--no-owner", f"--role={owner}", f"--schema={self.new_schema}", str(dump))
+        with login_of_owner(live, owner, live.login.database) as login:
+            live.rows(f"CREATE SCHEMA {target} AUTHORIZATION {quoted_name(owner)}")
+            try:
+                self._run("pg_restore", login, *options)
+            except Refused:
+                live.rows(f"DROP SCHEMA {target}")
+                raise
 
     def _run(self, program: str, login: Login, *options: str) -> None:
         variables = self.programs.process_options()["env"] | {"PGPASSWORD": login.password, "PGUSER": login.user}

@@ -1,12 +1,11 @@
 """Binds the tickets in a recovered PostgreSQL to another cluster, as `--adopt` would for each database and schema."""
 
-import secrets
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from quorate.postgresql.scram import stored_password
+from quorate.node.backups.postgresql.owners import login_of_owner
 from quorate.postgresql.session import Login, Session, SqlFailed, quoted_name
 from quorate.services import Rebinding, tickets
 
@@ -58,20 +57,12 @@ def _find_tables(login: Login, databases: Sequence[str]) -> list[_Tables]:
 @contextmanager
 def _as_owner(login: Login, tables: _Tables) -> Iterator[Callable[[str], list[list[str]]]]:
     """Yield a function that runs a statement on some tables. Their triggers must not get the rights of a superuser."""
-    role, password = f"quorate_restore_{secrets.token_hex(4)}", secrets.token_hex(16)
-    database = quoted_name(tables.database)
-    with Session(login, None) as superuser:
-        superuser.rows(
-            f"CREATE ROLE {role} LOGIN PASSWORD '{stored_password(password)}' IN ROLE {quoted_name(tables.owner)};"
-            f"ALTER ROLE {role} SET session_replication_role = replica;"  # the fence of a move may be shut
-            f"GRANT CONNECT ON DATABASE {database} TO {role}"
-        )
-        try:
-            with Session(Login(login.address, role, password, tables.database), None) as session:
-                session.rows(NO_WAIT)
-                yield lambda statement: session.rows(tickets.statements.qualify(statement, tables.schema))
-        finally:
-            superuser.rows(f"REVOKE CONNECT ON DATABASE {database} FROM {role}; DROP ROLE {role}")
+    with Session(login, None) as superuser, login_of_owner(superuser, tables.owner, tables.database) as own:
+        # The fence of a move may be shut.
+        superuser.rows(f"ALTER ROLE {own.user} SET session_replication_role = replica")
+        with Session(own, None) as session:
+            session.rows(NO_WAIT)
+            yield lambda statement: session.rows(tickets.statements.qualify(statement, tables.schema))
 
 
 def unbind_tickets(login: Login, databases: Sequence[str]) -> None:
