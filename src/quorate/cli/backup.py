@@ -33,6 +33,7 @@ from quorate.cli.backup_options import (
     key_of_nodes,
     location_for,
     open_for_writing,
+    open_replacements,
     open_repository,
     open_timeline,
     parse_time,
@@ -262,7 +263,12 @@ def restore(
         return
     source = location_for(location, before_us)
     source = source if "://" in source else os.path.abspath(source)
-    purpose = backups.Purpose(source, is_copy=not stop_old_nodes, holds_jobs=not (stop_old_nodes or runs_jobs))
+    purpose = backups.Purpose(
+        source,
+        is_copy=not stop_old_nodes,
+        holds_jobs=not (stop_old_nodes or runs_jobs),
+        replacements=open_replacements(source, backup_key) if stop_old_nodes else (),
+    )
     if directory and not config:
         _restore_locally(functools.partial(run, purpose=purpose), point, directory, port, postgresql_programs)
     else:

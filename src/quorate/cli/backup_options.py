@@ -13,12 +13,13 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from quorate.cli.output import echo
-from quorate.kernel.errors import OperationError, UsageError
+from quorate.kernel.errors import OperationError, QuorateError, UsageError
 
 if TYPE_CHECKING:
     from quorate.base.runtime.encryption import KeyRing
     from quorate.cli.access import Access
     from quorate.node import backups
+    from quorate.node.backups.postgresql.archive import Archive
 
 TIME: Final = "a commit time, or a time with a zone such as 2026-05-01T12:00:00Z"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -106,15 +107,32 @@ def location_for(location: str, before_us: int | None = None) -> str:
 
 def replacement_of(location: str, until_us: int) -> str:
     """Return the likely repository of a cluster that has replaced that of a location before a time, or ""."""
-    from quorate.node import backups
     from quorate.node.process.lineage import ancestor_of
-    from quorate.node.process.succession_notices import FOLDER, newest_notices
 
-    times_us = map(int, newest_notices(backups.open_objects(location).names(FOLDER)))
-    replaced_us = max((time_us for time_us in times_us if time_us < until_us), default=-1)
+    replaced_us = max((time_us for time_us in _times_of_notices(location) if time_us < until_us), default=-1)
     # A drill leaves no notice, and the place of a successor is chosen before its restore.
     earlier = [one for one in _successors_of(location) if (own := ancestor_of(one)) and own.until_us <= replaced_us]
     return earlier[-1] if earlier else ""
+
+
+def open_replacements(location: str, key_file: str) -> "tuple[Archive, ...]":
+    """Return the WAL of the clusters that have replaced that of a location, and of those that have replaced these."""
+    from quorate.node.backups.postgresql.archive import Archive
+
+    archives: list[Archive] = []
+    for later in sorted({replacement_of(location, time_us + 1) for time_us in _times_of_notices(location)} - {""}):
+        try:
+            archives += [Archive(open_repository(later, key_file)), *open_replacements(later, key_file)]
+        except (OSError, QuorateError) as cause:  # that must not prevent a restore
+            echo(f"warning: sequences may repeat the numbers of the cluster of {later}: {cause}", err=True)
+    return tuple(archives)
+
+
+def _times_of_notices(location: str) -> list[int]:
+    from quorate.node import backups
+    from quorate.node.process.succession_notices import FOLDER, newest_notices
+
+    return list(map(int, newest_notices(backups.open_objects(location).names(FOLDER))))
 
 
 def _successors_of(location: str) -> Iterator[str]:

@@ -10,7 +10,7 @@ import typer
 from quorate.base.common.restored_copies import CRON_SETTING, Origin
 from quorate.cli.access import Access, for_admin
 from quorate.cli.backup_old_nodes import check_stop_old_nodes, leave_notices
-from quorate.cli.backup_options import BackupKey, open_timeline
+from quorate.cli.backup_options import BackupKey, open_replacements, open_timeline
 from quorate.cli.output import echo
 from quorate.kernel.errors import Refused
 
@@ -59,7 +59,8 @@ def _move_sequences(access: Access, origin: Origin, location: str, key_file: str
     from quorate.node.backups.postgresql.sequences import move_sequences, read_used_values
     from quorate.node.backups.postgresql.tickets import DATABASES
 
-    used = read_used_values(open_timeline(location, key_file).archive, origin, time.time_ns() // 1_000, echo)
+    archive, replacements = open_timeline(location, key_file).archive, open_replacements(location, key_file)
+    used = read_used_values(archive, origin, time.time_ns() // 1_000, echo, replacements)
     connect = partial(superuser_session, access, current_info(access))
     with connect("postgres") as session:
         databases = [name for (name,) in session.rows(DATABASES)]

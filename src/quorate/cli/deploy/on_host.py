@@ -26,7 +26,14 @@ import msgspec
 from quorate.base.runtime import has_identity, lock_directory, raise_file_limit, replace_file, sync_directory
 from quorate.cli.backup import restore_into
 from quorate.cli.backup_old_nodes import check_stop_old_nodes, leave_notices
-from quorate.cli.backup_options import location_for, open_repository, open_timeline, parse_time, replacement_of
+from quorate.cli.backup_options import (
+    location_for,
+    open_replacements,
+    open_repository,
+    open_timeline,
+    parse_time,
+    replacement_of,
+)
 from quorate.cli.backup_reach import command_with, heading, point_before, with_postgresql
 from quorate.cli.deploy import transfer
 from quorate.cli.deploy.hosts import Job
@@ -144,7 +151,13 @@ def fetch(config: Config, job: Job) -> None:
             programs=config.postgresql.programs,
             keeps_subscriptions=False,
             successor=successor,
-            purpose=backups.Purpose(source, is_copy=False, holds_jobs=False, shares_postgresql=True),
+            purpose=backups.Purpose(
+                source,
+                is_copy=False,
+                holds_jobs=False,
+                shares_postgresql=True,
+                replacements=open_replacements(source, config.backups.key),
+            ),
         )
         if _end_of_source(config, job) > former_end_us:
             raise Refused(

@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from quorate.base.common.restored_copies import Origin
+from quorate.node.backups.postgresql.archive import Archive
 from quorate.node.backups.timeline import Point
 
 
@@ -15,6 +16,8 @@ class Purpose(NamedTuple):
     holds_jobs: bool
     # Only the first node gets PostgreSQL. The caller copies its folder to the other members before any node starts.
     shares_postgresql: bool = False
+    # Those of the clusters that earlier restores have made production. Their customers have numbers too.
+    replacements: tuple[Archive, ...] = ()
 
     def origin(self, point: Point, *, has_stopped_cron: bool = False, has_succession: bool = False) -> Origin:
         """Return the origin of a cluster that is restored to a point."""

@@ -144,7 +144,9 @@ def _handle_missing_postgresql(report: Report, *, is_test: bool) -> None:
 def _fit_to_purpose(postgresql: PostgresqlFounding, purpose: Purpose, point: Point, now_us: int) -> None:
     postgresql.is_shared = purpose.shares_postgresql
     if not purpose.is_copy:
-        postgresql.used_values = read_used_values(postgresql.archive, purpose.origin(point), now_us, postgresql.report)
+        postgresql.used_values = read_used_values(
+            postgresql.archive, purpose.origin(point), now_us, postgresql.report, purpose.replacements
+        )
 
 
 def _pairs_of(timeline: Timeline, point: Point, image: Image, now_us: int) -> Iterator[Pair]:
