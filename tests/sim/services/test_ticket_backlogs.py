@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from quorate.client import RemoteExecutor
-from quorate.services import Drop
-from quorate.services.tickets import links, offers, sources, statements, sweeps, visits
+from quorate.services import Drop, tickets
+from quorate.services.tickets import duties, links, offers, relay, sources, statements, sweeps, visits
 from quorate.sqlalchemy import connection_of
 from tests.sim.services.test_tickets import run
 
@@ -75,6 +75,75 @@ def test_a_dead_letter_adds_one_request_to_the_check_of_a_page(monkeypatch):
         assert "no such address" in error
         assert await shop.count("quorate_tickets WHERE state = 'offered'") == 150
         assert len(reads) < 25
+
+    run(story)
+
+
+def test_a_job_that_has_failed_after_its_commit_keeps_its_receipt_as_long_as_its_dead_letter(monkeypatch):
+    async def story(shop, db):
+        engine, note, _ = shop.connect(db)
+        queue = db.queue("mail", attempts=1)
+
+        @queue.worker()
+        async def handle(job):
+            await note("job", job.payload)
+
+        async def pass_days(count):
+            for table in ("quorate_tickets", "quorate_receipts"):
+                await shop.ask(f"UPDATE {table} SET due_at = due_at - interval '{count} days'")
+            await asyncio.sleep(2.5)
+
+        await commit(db, engine, {"mail": 1})
+        await asyncio.sleep(5)
+        await pass_days(1)
+        await pass_days(8)
+        assert (await shop.count("quorate_tickets"), await shop.notes("job")) == (0, [0])
+
+        [dead] = [job async for job in queue.failed()]
+        await queue.retry(dead.id)
+        await asyncio.sleep(2)
+        assert ((await queue.counts()).failed, await shop.notes("job")) == (0, [0])
+
+        await pass_days(2)
+        assert await shop.count("quorate_receipts") == 0
+
+    async def fail_once(duty, handler):
+        monkeypatch.setattr(duties.Duty, "wait_for", wait_for)
+        await wait_for(duty, handler)
+        raise RuntimeError("after the commit")
+
+    wait_for = duties.Duty.wait_for
+    monkeypatch.setattr(duties.Duty, "wait_for", fail_once)
+    monkeypatch.setattr(relay, "_PRUNE_S", 1.0)
+    run(story)
+
+
+def test_old_tickets_behind_a_full_queue_are_not_rewritten_at_each_sweep_and_follow_when_it_has_room(monkeypatch):
+    count = 2 * statements.PAGE_COUNT + 1
+
+    async def story(shop, db):
+        engine, _, _ = shop.connect(db)
+        queue = db.queue("mail", capacity=count)
+        for _ in range(count):
+            await queue.put(0)
+        with monkeypatch.context() as patch:
+            patch.setattr(sources.TicketSource, "wake", lambda *_: None)
+            async with engine.begin() as sql:
+                tx = await connection_of(sql)
+                for _ in range(count):
+                    call = tickets.PutCall("mail", count)
+                    sources.outbox_of(tx).add(tickets.NewTicket(call, b"0", tickets.calls.line_of_queue(call)))
+            await shop.ask("UPDATE quorate_tickets SET made_at = made_at - interval '200 seconds'")
+        shop.fleet.start(shop.work)
+        await asyncio.sleep(8)
+
+        due = await shop.ask("SELECT due_at FROM quorate_tickets ORDER BY id")
+        await asyncio.sleep(8)
+        assert await shop.ask("SELECT due_at FROM quorate_tickets ORDER BY id") == due
+
+        await queue.delete()
+        await asyncio.sleep(15)
+        assert (await queue.counts()).ready == count
 
     run(story)
 

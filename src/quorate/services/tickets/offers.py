@@ -23,7 +23,7 @@ from quorate.services.queues.lookup import Counts
 from quorate.services.queues.puts import put_command
 from quorate.services.queues.queue import Queue
 from quorate.services.tickets import evidence, marks, statements, witnesses
-from quorate.services.tickets.calls import QUEUE_LINE_MARK, CommandCall, PutCall, RunCall, StoredCall
+from quorate.services.tickets.calls import QUEUE_LINE_MARK, CommandCall, JobOwner, PutCall, RunCall, StoredCall
 from quorate.services.tickets.jobs import ticket_of
 from quorate.services.tickets.schemas import SchemaLink
 from quorate.services.tickets.sources import KeyClaim, SourceError, TicketSource
@@ -337,7 +337,17 @@ class Offer:
             if fate != OFFERED:
                 _release(tx, marks.mark_key(messages.parts_prefix(queue.key), ticket.id))
             fates[ticket.id] = fate
+        if dead_ids := {ticket_id: job_id for ticket_id, job_id in job_ids.items() if job_id in errors}:
+            await self._keep_receipts(queue, dead_ids)
         return fates
+
+    async def _keep_receipts(self, queue: Queue, job_ids: dict[str, int]) -> None:
+        """Tie the receipts of some tickets to their dead letters, which can be retried when the tickets are gone."""
+        ticket_ids = list(job_ids)
+        for key, state, _ in await self._link.fetch(statements.LOOK_UP, ticket_ids, ticket_ids):
+            if state is None:  # the job has failed after its commit
+                owner = msgspec.json.encode(JobOwner(messages.name_of(queue.key), job_ids[key])).decode()
+                await self._link.fetch(statements.SET_RECEIPT_OWNER, owner, key)
 
     async def _forget_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> None:
         """Remove what would keep finished jobs from running again."""

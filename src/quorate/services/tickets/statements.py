@@ -226,6 +226,7 @@ DELETE_SPENT_RECEIPTS: Final = f"""DELETE FROM quorate_receipts
     WHERE key = {_DUE_RECEIPTS} AND owner = '' AND {_HAS_TICKET} IS NULL RETURNING key"""
 TAKE_RECEIPTS: Final = f"""UPDATE quorate_receipts SET due_at = {_LATER} WHERE key = {_DUE_RECEIPTS}
     RETURNING key, owner, {_HAS_TICKET}"""
+SET_RECEIPT_OWNER: Final = "UPDATE quorate_receipts SET owner = %s WHERE key = %s"
 DELETE_RECEIPTS: Final = f"DELETE FROM quorate_receipts WHERE key = {_ANY}"
 
 # For workers.

@@ -132,12 +132,17 @@ class TicketVisit:
         """Visit some rows, and the new tickets before them in their lines."""
         in_lines = {ticket_id: line for _, ticket_id, state, line, *_ in rows if line and state == TicketState.NEW}
         await self._visit([row for row in rows if row[1] not in in_lines])
+        visited_ids: set[str] = set()
         while lines := sorted(set(in_lines.values()) - self._held_lines.keys()):
             last_number = max(number for number, ticket_id, *_ in rows if ticket_id in in_lines)
             page = await self._link.fetch(statements.READ_LINES, lines, last_number)
             await self._visit(page)
+            visited_ids.update(row[1] for row in page)
             if len(page) < statements.PAGE_COUNT:
                 break
+        # Those behind a refused ticket wait as long as it does. Otherwise each sweep would rewrite the whole backlog.
+        held_ids = {ticket_id for ticket_id, line in in_lines.items() if line in self._held_lines} - visited_ids
+        await self._visit([row for row in rows if row[1] in held_ids])
 
     async def offer_own(self, tickets: list[NewTicket]) -> None:
         """Offer small jobs without a line that this process has just committed. That saves two round trips."""
