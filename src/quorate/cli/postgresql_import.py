@@ -6,6 +6,7 @@ from typing import Annotated, Final
 
 import typer
 
+from quorate.base.common.backend import PostgresqlInfo
 from quorate.cli.access import Access, for_new_database
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import (
@@ -93,14 +94,12 @@ def import_(
         may_bypass_row_security=bypass_row_security,
         may_have_stale_search=stale_search,
     )
+    if check and not live:
+        _check(source, importer, staging, size_bytes=importer.size_bytes, free_bytes=_free_bytes(access, info, staging))
+        return
     if not live:
-        with staging.control:
-            free_bytes = least_free_bytes(info, ask_infos(access)) + staging.leftover_bytes()
-        if check:
-            _check(source, importer, staging, size_bytes=importer.size_bytes, free_bytes=free_bytes)
-        else:
-            require_room(importer.size_bytes, free_bytes)
-            print_settings(info, name, owner, importer.run(), authority)
+        require_room(importer.size_bytes, _free_bytes(access, info, staging))
+        print_settings(info, name, owner, importer.run(), authority)
         return
     options = LiveOptions(
         only_checks=check,
@@ -112,6 +111,11 @@ def import_(
         empty_tables=tuple(without_rows or ()),
     )
     import_live(access, info, source, facts, importer, staging, options)
+
+
+def _free_bytes(access: Access, info: PostgresqlInfo, staging: Staging) -> int:
+    with staging.control:
+        return least_free_bytes(info, ask_infos(access)) + staging.leftover_bytes()
 
 
 def _check(source: Place, importer: Import, staging: Staging, *, size_bytes: int, free_bytes: int) -> None:
