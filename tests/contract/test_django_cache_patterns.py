@@ -31,6 +31,15 @@ with cache.lock("report", timeout=100) as lock:
 expiring = cache.lock("report", timeout=0.05)
 assert expiring.acquire(blocking=False) and other.acquire(blocking_timeout=30)
 pytest.raises(LeaseLost, expiring.release)
+
+from concurrent.futures import ThreadPoolExecutor
+for is_local in (True, False):
+    with ThreadPoolExecutor(1) as thread:
+        shared = cache.lock(f"shared {is_local}", thread_local=is_local)
+        assert thread.submit(shared.acquire).result() and cache.delete(f"shared {is_local}")  # as at its timeout
+        assert shared.acquire(blocking=False)
+        late = thread.submit(shared.release).exception()
+        assert (isinstance(late, LeaseLost), shared.locked()) == (is_local, is_local)
 """
 
 

@@ -2,7 +2,9 @@
 
 import math
 import secrets
+import threading
 import time
+from types import SimpleNamespace
 from typing import Self
 
 from quorate.api import SyncDatabase, SyncTransaction
@@ -21,6 +23,7 @@ class CacheLock:
         sleep: float = 0.1,
         blocking: bool = True,
         blocking_timeout: float | None = None,
+        thread_local: bool = True,
     ) -> None:
         self._db = db
         self._name = name
@@ -28,19 +31,25 @@ class CacheLock:
         self._sleep_s = sleep
         self._is_blocking = blocking
         self._wait_s_max = blocking_timeout
-        # The cache reads it as a number.
-        self._token = b"%d" % secrets.randbits(62)
+        # Has the `token` of the last acquisition. A thread whose timeout has passed must not release the next holder.
+        self._holder = threading.local() if thread_local else SimpleNamespace()
 
     def acquire(self, *, blocking: bool | None = None, blocking_timeout: float | None = None) -> bool:
         """Take the lock. Return False if another holder has kept it for too long."""
         wait_s = self._wait_s_max if blocking_timeout is None else blocking_timeout
         is_blocking = self._is_blocking if blocking is None else blocking
         deadline = time.monotonic() + (math.inf if wait_s is None else wait_s)
-        while self._db.execute("SET", self._name, self._token, "NX", *self._expiry) is None:
+        token = b"%d" % secrets.randbits(62)  # the cache reads it as a number
+        while self._db.execute("SET", self._name, token, "NX", *self._expiry) is None:
             if not is_blocking or time.monotonic() + self._sleep_s > deadline:
                 return False
             time.sleep(self._sleep_s)
+        self._holder.token = token
         return True
+
+    @property
+    def _token(self) -> bytes:
+        return getattr(self._holder, "token", b"")
 
     def locked(self) -> bool:
         """Return whether anyone holds the lock."""
