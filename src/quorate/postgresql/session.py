@@ -98,6 +98,8 @@ class Login:
     role: str = "none"
     # Whether the own role loads the libraries of logins, as all other roles do; see `NO_LIBRARIES`.
     loads_libraries: bool = False
+    # Further settings that must hold from the login of a session of SQL on, as in "-c name=value".
+    options: str = ""
 
 
 class Session:
@@ -171,7 +173,7 @@ class Session:
         if login.is_replication:
             parameters |= {"replication": "database" if login.is_logical else "true", "options": NO_TIMEOUTS}
         else:
-            parameters |= {"options": _OPTIONS, "role": login.role}
+            parameters |= {"options": f"{_OPTIONS} {login.options}", "role": login.role}
             if login.user == OWN_ROLE and not login.loads_libraries:  # only a superuser may leave them out
                 parameters["options"] += f" {NO_LIBRARIES}"
         text = "".join(f"{name}\0{value}\0" for name, value in parameters.items())

@@ -627,6 +627,24 @@ def test_a_new_primary_counts_the_dead_rows_again_and_lets_a_migration_pass(memb
     assert wait_until(lambda: member.rows(counts) == [["carts", "150"], ["manual", "0"]])
 
 
+def test_the_count_of_dead_rows_does_not_flood_the_standbys_with_the_pages_whose_hints_it_sets(member, monkeypatch):
+    """A slow machine only lowers the rate. At the pace of autovacuum, it is over 30 MB/s."""
+    monkeypatch.setattr(limits, "ANALYSIS_DELAY_S", 0.0)
+    without_autovacuum = "WITH (autovacuum_analyze_threshold = 100000, autovacuum_vacuum_insert_threshold = -1)"
+    member.rows(
+        f"CREATE TABLE public.lines {without_autovacuum} AS SELECT repeat('x', 1000) FROM generate_series(1, 7000)"
+    )
+    member.promote(autovacuum_naptime="1h")
+    monkeypatch.setattr(analysis, "_REST_FACTOR", 0)
+    member.rows("CHECKPOINT")
+    [[start_lsn]], began_s = member.rows("SELECT pg_current_wal_insert_lsn()"), time.monotonic()
+
+    analysis.Analysis(member.instance.login).thread.join(WAIT_S)
+
+    [[written_bytes]] = member.rows(f"SELECT pg_current_wal_insert_lsn() - '{start_lsn}'")
+    assert 7_000_000 < int(written_bytes) < 2_500_000 * (time.monotonic() - began_s)
+
+
 def test_a_copy_without_the_status_of_its_transactions_has_no_vote(member):
     assert member.position() is not None
 

@@ -109,7 +109,8 @@ SEGMENT_S: Final = 5.0
 FIRST_CHECKPOINT_S: Final = 2.0
 """After a promotion, the first commits come before the first checkpoint."""
 ANALYSIS_DELAY_S: Final = 10.0
-"""And the clients that connect again come before the count of dead rows."""
+"""And the clients that connect again come before the count of dead rows. Also its longest rest between two sessions.
+Site: at 2 MB/s, the hint bits of 100 GB of samples take 14 hours, with the busiest tables first."""
 ANALYSIS_SESSION_S: Final = 0.5
 """A session of that count makes DROP DATABASE wait, so each is short."""
 LAST_VOTE_S: Final = 1.0

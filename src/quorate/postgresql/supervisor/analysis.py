@@ -18,7 +18,7 @@ from quorate.postgresql.session import Login, Session, SqlFailed, quoted_text
 
 log = logging.getLogger("quorate.postgresql")
 
-# The rest after each session is this many times as long.
+# The rest after each session is this many times as long, up to `ANALYSIS_DELAY_S`.
 _REST_FACTOR: Final = 4
 _ATTEMPT_COUNT_MAX: Final = 3
 _DATABASES: Final = """SELECT datname FROM pg_database
@@ -31,9 +31,14 @@ WHERE relkind IN ('r', 'm') AND relpersistence = 'p' AND relid <> 'pg_statistic'
     WHERE CASE option_name WHEN 'autovacuum_enabled' THEN NOT option_value::bool END)
   AND (greatest(last_analyze, last_autoanalyze) > {since}) IS NOT TRUE
 ORDER BY n_tup_upd + n_tup_del DESC, relpages DESC"""
-# The pace of autovacuum. Functions in indexes may rely on the usual search path, and run with their owner's rights.
-_PACE: Final = """SET vacuum_cost_delay = '2ms'; SET synchronous_commit = local; SET lock_timeout = '100ms';
-SELECT pg_backend_pid()"""
+# It reads at the pace of autovacuum, but sleeps 4 ms for each page that it changes. A former standby lacks most hint
+# bits, and setting one writes the whole page to the WAL. Autovacuum's pace would allow 40 MB/s of that, which fills
+# 1 Gbit/s with two standbys and the archive, and every commit would wait behind it. This pace allows 2 MB/s.
+_PACE: Final = """SET vacuum_cost_delay = '2ms'; SET vacuum_cost_limit = 200; SET vacuum_cost_page_dirty = 400;
+SET synchronous_commit = local; SET lock_timeout = '100ms'; SELECT pg_backend_pid()"""
+# Once that timer has fired, version 18 reads the rest of a sample without any sleep. SET would come after its start.
+_WITHOUT_TIMER: Final = "-c client_connection_check_interval=0"
+# Functions in indexes may rely on the usual search path, and run with their owner's rights.
 _STATEMENT: Final = """SELECT format('SET search_path = public; ANALYZE %I.%I; RESET search_path', nspname, relname)
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = {}"""
 # As for a worker of autovacuum. Otherwise a migration would wait, and all queries behind it.
@@ -94,13 +99,13 @@ class Analysis:
             while left and not self._is_closed.is_set():
                 began_s = time.monotonic()
                 self._analyze_some(database, left, began_s + limits.ANALYSIS_SESSION_S)
-                self._is_closed.wait(_REST_FACTOR * (time.monotonic() - began_s))
+                self._is_closed.wait(min(_REST_FACTOR * (time.monotonic() - began_s), limits.ANALYSIS_DELAY_S))
         except SqlFailed as error:
             if error.is_passing:
                 raise
 
     def _analyze_some(self, database: str, left: deque[tuple[str, int]], deadline_s: float) -> None:
-        with Session(replace(self._login, database=database), None) as session:
+        with Session(replace(self._login, database=database, options=_WITHOUT_TIMER), None) as session:
             self._session, self._pid = session, int(session.value(_PACE))
             try:
                 while left and time.monotonic() < deadline_s:
