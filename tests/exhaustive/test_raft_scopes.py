@@ -15,6 +15,7 @@ from quorate.protocols.raft import Raft, RaftConfig
 # Without pre-vote, check-quorum and leases no decision looks at these: they are news, clocks and deadlines.
 IGNORED = (
     "now", "_election_deadline", "_election_timeout", "heard_at", "rounds", "leased_at", "asked_at", "_announced", "rng",
+    "leader_commit_index",
 )  # fmt: skip
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 
