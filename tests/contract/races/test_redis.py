@@ -18,6 +18,9 @@ from tests.searches import search
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 long = pytest.mark.long
 
+# A fixture ages in real time until the runs begin, so its life is long beside the time that a test may take.
+LIFE_S, AGE_S_MAX = 86_400, 1_200
+
 
 def plain(keys):
     keys.set("n", int(keys.get("n")) + 1, keepttl=True)
@@ -26,7 +29,7 @@ def plain(keys):
 def watched(keys):
     def add(pipe):
         count = int(pipe.get("n"))
-        assert 590 < pipe.ttl("n") <= 600
+        assert LIFE_S - AGE_S_MAX < pipe.ttl("n") <= LIFE_S
         pipe.multi()
         pipe.set("n", count + 1, keepttl=True)
 
@@ -78,14 +81,14 @@ CASES = [
 
 @pytest.mark.parametrize("case", search(CASES, quick_count=2), ids=lambda case: case[0].__name__)
 def test_a_counter_holds_only_if_it_is_atomic(keys, redis_url, case):
-    keys.set("n", 0, ex=600)
+    keys.set("n", 0, ex=LIFE_S)
     keys.rpush("token", 1)
 
     expect(case[1], twice(partial(case[0], keys), redis=redis_url))
 
     assert sorted(keys.keys()) == [b"n", b"token"]
     assert keys.get("n") == b"0"
-    assert 0 < keys.pttl("n") < 600_000
+    assert LIFE_S - AGE_S_MAX < keys.pttl("n") / 1000 < LIFE_S
 
 
 def test_the_keys_of_another_client_are_kept(keys, redis_url):
