@@ -7,8 +7,12 @@ no name. The cluster records the owner when the first process of any project ask
 
 projects with queues of tasks     the owner
 none, or only the one that asks   the one that asks, whichever of its names the queues have
-only another one                  that one; but undecided if an `App` asks, which may have got its name only now
+only another one                  none yet, and the one that asks is refused; but undecided if an `App` asks, which
+                                  may have got its name only now
 several                           undecided: all projects use the plain names, until `quorate cluster owner` chooses
+
+The keys do not tell whether a refused project is new, or has used plain names without any task. Nor do they tell a
+queue of tasks from another one with a colon in its name. So a guess could take a project's records and jobs from it.
 
 A process asks once, so its locks and workers never change their keys.
 
@@ -28,7 +32,7 @@ from quorate.base.common.projects import OWNER_KEY, SERVICE_KINDS, TESTS_PREFIX,
 from quorate.base.common.queue_messages import split_lane
 from quorate.base.common.slots import place_of, slot_of
 from quorate.client import Database
-from quorate.kernel.errors import Denied
+from quorate.kernel.errors import Denied, UsageError
 from quorate.kernel.processes import hooks, per_process
 
 _SEPARATOR: Final = "::"
@@ -192,18 +196,23 @@ async def _find_ownership(db: Database, names: Sequence[str], *, is_name_new: bo
         owner = await db.get(OWNER_KEY)
         status = json.loads(await db.executor.admin([b"STATUS"]))
         if owner is None and (projects := status.get("projects")) is not None:  # a node of 0.6.0 cannot tell
-            chosen = _choose_owner(projects, [*map(digest_of_project, names)], is_name_new=is_name_new)
+            chosen = _choose_owner(projects, names, is_name_new=is_name_new)
             owner = await db.execute("SET", OWNER_KEY, chosen, "NX", "GET") or chosen
     except Denied:  # its own rules name the keys that this login uses
         return Ownership(None, 1)
     return Ownership(None if owner in (None, UNDECIDED) else owner.decode(), status["counters"].get("groups", 1))
 
 
-def _choose_owner(projects: list[str], own: list[str], *, is_name_new: bool) -> bytes:
+def _choose_owner(projects: list[str], names: Sequence[str], *, is_name_new: bool) -> bytes:
+    own = [*map(digest_of_project, names)]
     if {*projects} <= {*own}:
         return own[0].encode()
     if len(projects) == 1 and not is_name_new:
-        return projects[0].encode()
+        raise UsageError(
+            f"the cluster has no owner yet, and only another project than {names[0]!r} has tasks there. If the stored "
+            f"jobs, runs and `once` records are those of {names[0]}, run `quorate cluster owner {names[0]} --force`. "
+            "Otherwise run that command with the name of their project"
+        )
     return UNDECIDED
 
 

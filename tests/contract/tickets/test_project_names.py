@@ -53,6 +53,10 @@ def look(site):
     return site.shell(f"{CASES}look()")
 
 
+def refusal(site):
+    return site.shell(f"{CASES}import quorate\ntry:\n    look()\nexcept quorate.UsageError as error:\n    print(error)")
+
+
 @pytest.fixture
 def command(quorate_command):
     def run(cluster, *args):
@@ -90,9 +94,22 @@ def test_the_only_project_of_the_previous_release_keeps_its_keys_although_a_new_
         holder = contextlib.ExitStack()
         holder.enter_context(lock_held_by(production))
     with holder:
-        assert [look(staging), look(production)] == ["staging free", "shop held"]
+        assert "quorate cluster owner" in refusal(staging)
+        assert [look(production), look(staging)] == ["shop held", "staging free"]
     with production.start("django", "quorate_worker"):
         wait_until(lambda: production.notes() == ["shop 1", "task"])
+
+
+@pytest.mark.long
+def test_a_project_without_tasks_keeps_its_keys_although_a_queue_has_a_colon(sites, command):
+    production, _ = sites
+    with previous_release(production):
+        production.shell(f"{CASES}client().queue('mails:high').put(1); look()")
+
+    assert "quorate cluster owner shop --force" in refusal(production)
+    assert "shop is the owner" in command(production.cluster, "cluster", "owner", "shop", "--force")
+
+    assert production.shell(f"{CASES}print(client().queue('mails:high').counts().ready)") == "1"
 
 
 @pytest.mark.long
@@ -160,6 +177,7 @@ def test_the_login_of_a_project_finds_the_owner_and_reaches_its_own_services(sit
     production, staging = sites
     with previous_release(production):
         production.shell(f"{MIGRATE}{CASES}write.enqueue('task'); look()")
+    look(production)
     printed = command(production.cluster, "security", "login", "staging")
     staging.environment |= dict(line.split("=") for line in printed.splitlines() if line.startswith("QUORATE_"))
     staging.shell(f"{MIGRATE}{CASES}order(1)")
