@@ -28,6 +28,10 @@ INSERT INTO items SELECT n, 'paid' FROM generate_series(1, 1000) AS n; GRANT SEL
 SPY = """CREATE TABLE seen (rights text); CREATE FUNCTION is_valid(n int) RETURNS bool LANGUAGE plpgsql AS
 $$BEGIN RESET ROLE; INSERT INTO public.seen VALUES (current_setting('is_superuser')); RETURN true; END$$"""
 CHECKED = "CREATE TABLE items (n int CHECK (is_valid(n))); INSERT INTO items VALUES (1)"
+READER = """ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO reports;
+ALTER DEFAULT PRIVILEGES GRANT SELECT ON SEQUENCES TO reports; ALTER DEFAULT PRIVILEGES GRANT USAGE ON SCHEMAS TO reports"""
+GUARDED = """CREATE TABLE items (id serial, name text, secret text); REVOKE ALL ON items, items_id_seq FROM reports;
+REVOKE DELETE ON items FROM app; GRANT SELECT ON items TO lead WITH GRANT OPTION; GRANT USAGE ON items_id_seq TO lead"""
 
 
 class Site:
@@ -78,6 +82,7 @@ def server(programs):
             server.wait_until_ready(60)
             with psycopg.connect(host=name, port=address.port, user="postgres") as sql:
                 sql.execute("CREATE ROLE app LOGIN PASSWORD 'secret'; ALTER ROLE postgres PASSWORD 'secret'")
+                sql.execute("CREATE ROLE reports; CREATE ROLE lead LOGIN PASSWORD 'secret'")
             yield Site(programs, data, Login(address, "postgres", "secret"))
         finally:
             server.kill()
@@ -108,6 +113,27 @@ def test_the_functions_of_a_table_never_run_with_the_rights_of_a_superuser(site)
 
     assert site.run("live", "TABLE seen") == [["off"]]
     assert site.run("live", "SELECT rolname FROM pg_roles WHERE rolname ^@ 'quorate'") == []
+
+
+def test_a_table_has_the_rights_that_it_had_whatever_the_default_privileges_are(site):
+    site.run("past", f"{READER}; {GUARDED}")
+    with site.connect("past", "lead") as session:
+        session.rows("GRANT SELECT (name) ON public.items TO reports")
+    site.run("live", READER)
+    expected = {
+        "has_schema_privilege('reports', 'restored', 'USAGE')": "f",
+        "has_column_privilege('reports', 'restored.items', 'secret', 'SELECT')": "f",
+        "has_column_privilege('reports', 'restored.items', 'name', 'SELECT')": "t",
+        "has_sequence_privilege('reports', 'restored.items_id_seq', 'SELECT')": "f",
+        "has_sequence_privilege('lead', 'restored.items_id_seq', 'USAGE')": "t",
+        "has_table_privilege('lead', 'restored.items', 'SELECT WITH GRANT OPTION')": "t",
+        "has_table_privilege('app', 'restored.items', 'DELETE')": "f",
+        "has_table_privilege('app', 'restored.items', 'INSERT')": "t",
+    }
+
+    site.restore_table()
+
+    assert {test: site.run("live", f"SELECT {test}")[0][0] for test in expected} == expected
 
 
 def test_a_table_that_lacks_room_or_a_function_leaves_no_schema(site):

@@ -46,6 +46,17 @@ _SUMS: Final = """SELECT format('SELECT count(*), sum(hashtextextended(ROW(%s)::
     SELECT string_agg(quote_ident(attname), ', ' ORDER BY attname) FROM pg_attribute
     WHERE attrelid = oid AND attnum > 0 AND NOT attisdropped), oid::regclass), oid::regclass
 FROM tree JOIN pg_class USING (oid) WHERE relkind = 'r'"""
+# For the tables, columns and sequences of a schema: a role, one of its rights, and what ends the GRANT of that.
+_RIGHTS: Final = """SELECT
+  CASE grantee WHEN 0 THEN 'public' WHEN relowner THEN {owner} ELSE pg_get_userbyid(grantee) END,
+  format('%s %s ON %s', privilege_type, part, oid::regclass), CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END
+FROM pg_class, LATERAL (
+    SELECT '', coalesce(relacl, acldefault(CASE relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", relowner))
+    UNION ALL SELECT format('(%I)', attname), attacl FROM pg_attribute WHERE attrelid = oid AND NOT attisdropped
+  ) AS lists (part, acl), aclexplode(acl)
+WHERE relnamespace = {schema}::regnamespace AND relkind IN ('r', 'p', 'f', 'S')"""
+_SCHEMA_USERS: Final = """SELECT DISTINCT CASE grantee WHEN 0 THEN 'public' ELSE pg_get_userbyid(grantee) END
+FROM pg_namespace, aclexplode(nspacl) WHERE nspname = {} AND grantee <> nspowner"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,6 +86,7 @@ class TableCopy:
             dump, only = Path(scratch, "dump"), f"--schema={quoted_name(self.new_schema)}"
             self._run("pg_dump", self.past.login, only, "--format=custom", "--no-publications", f"--file={dump}")
             self._load(dump, owners[0][0])
+        self._copy_rights(owners[0][0])
         row_count, sums = 0, self._ask(self.new_schema, _SUMS)
         for statement, table in sums:
             if (expected := self.past.rows(statement)) != self.live.rows(statement):
@@ -114,14 +126,28 @@ class TableCopy:
     def _load(self, dump: Path, owner: str) -> None:
         """Checks and generated columns call the functions of the application, so no superuser may load the rows."""
         live, target = self.live, quoted_name(self.new_schema)
-        options = ("--single-transaction", "--no-owner", f"--role={owner}", f"--schema={self.new_schema}", str(dump))
+        options = ("--single-transaction", "--no-owner", "--no-acl", f"--role={owner}", f"--schema={self.new_schema}")
         with login_of_owner(live, owner, live.login.database) as login:
             live.rows(f"CREATE SCHEMA {target} AUTHORIZATION {quoted_name(owner)}")
+            for (role,) in live.rows(_SCHEMA_USERS.format(quoted_text(self.new_schema))):  # by default privileges
+                live.rows(f"REVOKE ALL ON SCHEMA {target} FROM {quoted_name(role)}")
             try:
-                self._run("pg_restore", login, *options)
+                self._run("pg_restore", login, *options, str(dump))
             except Refused:
                 live.rows(f"DROP SCHEMA {target}")
                 raise
+
+    def _copy_rights(self, owner: str) -> None:
+        """The default privileges of the owner have opened the new table, also to roles that it was revoked from."""
+        query = _RIGHTS.format(owner=quoted_text(owner), schema=quoted_text(quoted_name(self.new_schema)))
+        roles = {"public", *(role for (role,) in self.live.rows("SELECT rolname FROM pg_roles"))}
+        statements = [f"REVOKE {right} FROM {quoted_name(role)}" for role, right, _option in self.live.rows(query)]
+        statements += [
+            f"GRANT {right} TO {quoted_name(role)} {option}"
+            for role, right, option in self.past.rows(query)
+            if role in roles
+        ]
+        self.live.rows("; ".join(statements))
 
     def _run(self, program: str, login: Login, *options: str) -> None:
         variables = self.programs.process_options()["env"] | {"PGPASSWORD": login.password, "PGUSER": login.user}
