@@ -627,6 +627,22 @@ def test_a_new_primary_counts_the_dead_rows_again_and_lets_a_migration_pass(memb
     assert wait_until(lambda: member.rows(counts) == [["carts", "150"], ["manual", "0"]])
 
 
+def test_the_count_of_dead_rows_lets_a_database_be_dropped(member, monkeypatch):
+    monkeypatch.setattr(limits, "ANALYSIS_DELAY_S", 0.0)
+    member.rows("CREATE DATABASE old")
+    with Session(dataclasses.replace(member.instance.login, database="old"), WAIT_S) as session:
+        session.rows(SLOW_INDEX)
+    member.promote(autovacuum_naptime="1h")
+    member.record = replace(member.record, is_serving=True)
+    member.look()
+    wait_until(lambda: member.rows("SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+
+    (drop := threading.Thread(target=member.rows, args=["DROP DATABASE old"])).start()
+    wait_until(lambda: member.look() or not drop.is_alive())
+
+    assert member.rows("SELECT FROM pg_database WHERE datname = 'old'") == []
+
+
 def test_the_count_of_dead_rows_does_not_flood_the_standbys_with_the_pages_whose_hints_it_sets(member, monkeypatch):
     """A slow machine only lowers the rate. At the pace of autovacuum, it is over 30 MB/s."""
     monkeypatch.setattr(limits, "ANALYSIS_DELAY_S", 0.0)

@@ -112,7 +112,7 @@ ANALYSIS_DELAY_S: Final = 10.0
 """And the clients that connect again come before the count of dead rows. Also its longest rest between two sessions.
 Site: at 2 MB/s, the hint bits of 100 GB of samples take 14 hours, with the busiest tables first."""
 ANALYSIS_SESSION_S: Final = 0.5
-"""A session of that count makes DROP DATABASE wait, so each is short."""
+"""A session of that count begins no table after this, because DROP DATABASE waits for it. A long table is cancelled."""
 LAST_VOTE_S: Final = 1.0
 """A node that stops spends this long on its vote, which makes the failover quick."""
 

@@ -41,10 +41,13 @@ _WITHOUT_TIMER: Final = "-c client_connection_check_interval=0"
 # Functions in indexes may rely on the usual search path, and run with their owner's rights.
 _STATEMENT: Final = """SELECT format('SET search_path = public; ANALYZE %I.%I; RESET search_path', nspname, relname)
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = {}"""
-# As for a worker of autovacuum. Otherwise a migration would wait, and all queries behind it.
+# As for a worker of autovacuum. Otherwise a migration would wait, and all queries behind it. To drop, rename or copy a
+# database, PostgreSQL locks it and then gives its sessions 5 s to end.
 _YIELD: Final = """SELECT pg_cancel_backend(pid) FROM pg_stat_progress_analyze a WHERE pid = {}
-AND EXISTS (SELECT FROM pg_stat_activity
-  WHERE CASE wait_event_type WHEN 'Lock' THEN a.pid = ANY (pg_blocking_pids(pid)) END)"""
+AND (EXISTS (SELECT FROM pg_stat_activity
+    WHERE CASE wait_event_type WHEN 'Lock' THEN a.pid = ANY (pg_blocking_pids(pid)) END)
+  OR EXISTS (SELECT FROM pg_locks
+    WHERE (classid, objid) = ('pg_database'::regclass, a.datid) AND mode IN ('ShareLock', 'AccessExclusiveLock')))"""
 # A lock was not free, or the statement was cancelled.
 _STATES_OF_YIELDING: Final = ("55P03", "57014")
 
