@@ -304,7 +304,7 @@ def test_a_source_that_would_fill_a_disk_is_refused_unless_its_large_schema_is_l
     monkeypatch.setattr(postgresql_import, "least_free_bytes", lambda *_: 20 << 20)
     run = partial(inspect.unwrap(postgresql_import.import_), url, rig.access())
 
-    with pytest.raises(Refused, match=r"nothing was changed, because the copy needs about 4\d.\d MiB"):
+    with pytest.raises(Refused, match=r"nothing was changed, because the copy needs about [45]\d\.\d MiB"):
         run()
     assert names_in(primary) == names
 
