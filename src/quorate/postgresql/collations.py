@@ -13,17 +13,20 @@ OUTDATED: Final = "the version of the collation"
 _DEFAULT_OID: Final = 100
 # The locale C sorts by bytes everywhere. It has no version, but CREATE DATABASE and CREATE COLLATION record any.
 _OF_BYTES: Final = r"'^(C|POSIX|C\..*)$'"
+IS_USED: Final = """oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass
+  UNION SELECT attcollation FROM pg_attribute UNION SELECT rngcollation FROM pg_range
+  UNION SELECT unnest(partcollation::oid[]) FROM pg_partitioned_table)"""
+"""A condition on `pg_collation`. PostgreSQL records no dependency on a built-in one, such as `unicode`."""
 VERSIONED: Final = f"""used AS MATERIALIZED (
   SELECT oid, collname, collversion FROM pg_collation
-  WHERE collversion IS NOT NULL AND (collprovider <> 'c' OR collcollate !~ {_OF_BYTES})
-    AND oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)
+  WHERE collversion IS NOT NULL AND (collprovider <> 'c' OR collcollate !~ {_OF_BYTES}) AND {IS_USED}
 ), own AS MATERIALIZED (
   SELECT oid, datcollversion FROM pg_database WHERE datname = current_database() AND datcollversion IS NOT NULL
     AND (datlocprovider <> 'c' OR datcollate !~ {_OF_BYTES})
 )"""
 """For a WITH clause: the collations in use, and the database's own, if they have a version that matters."""
 
-_OUTDATED: Final = f"""WITH {VERSIONED}
+OUTDATED_COLLATIONS: Final = f"""WITH {VERSIONED}
 SELECT oid, collname::text FROM used WHERE collversion IS DISTINCT FROM pg_collation_actual_version(oid)
 UNION ALL SELECT {_DEFAULT_OID}, 'default' FROM own
   WHERE datcollversion IS DISTINCT FROM pg_database_collation_actual_version(oid) ORDER BY 2"""
@@ -61,7 +64,7 @@ def icu_order(locale: str = "und") -> str:
 
 def outdated_collations(session: Session) -> dict[str, str]:
     """Return the names of those of a database, by their OIDs."""
-    return {row[0]: row[1] for row in session.rows(_OUTDATED)}
+    return {row[0]: row[1] for row in session.rows(OUTDATED_COLLATIONS)}
 
 
 def repair_collations(login: Login, oids: list[str], *, job_count: int, report: Callable[[str], None]) -> list[str]:

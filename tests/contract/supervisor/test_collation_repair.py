@@ -72,3 +72,20 @@ def test_a_database_stays_closed_while_a_partition_has_rows_that_no_query_finds(
         assert (repair(), outdated()) == ([], {})
         assert sql.execute(search).fetchone() == (1,)
         assert sql.execute("SELECT count(*) FROM pg_indexes WHERE schemaname = 'public'").fetchone() == (0,)
+
+
+def test_an_index_with_a_built_in_collation_is_found_and_rebuilt(login):
+    """`unicode` is one from version 16 on. In version 15, a collation without its dependencies stands for it."""
+    with connect(login) as sql:
+        sql.execute("CREATE COLLATION IF NOT EXISTS pg_catalog.unicode (provider = icu, locale = 'und')")
+        sql.execute('CREATE TABLE names (name text); CREATE INDEX ordered ON names (name COLLATE "unicode")')
+        sql.execute("DELETE FROM pg_depend WHERE refclassid = 'pg_collation'::regclass")
+        sql.execute("UPDATE pg_collation SET collversion = 'former' WHERE collname = 'unicode'")
+    report = []
+
+    with Session(login, None) as session:
+        outdated = outdated_collations(session)
+        failures = repair_collations(login, list(outdated), job_count=1, report=report.append)
+
+        assert (list(outdated.values()), report, failures) == (["unicode"], ["rebuilding 1 indexes"], [])
+        assert outdated_collations(session) == {}

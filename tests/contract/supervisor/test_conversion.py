@@ -85,6 +85,16 @@ def test_a_move_forbids_an_upgrade_also_while_its_subscription_is_disabled(origi
     assert "the move of postgres; first run `quorate postgresql move finish`" in obstacle
 
 
+def test_indexes_that_a_former_library_has_sorted_stop_the_conversion(original):
+    """Both versions load the updated library, and the new catalog would name its version."""
+    with running(original.old, original.directory, original.directory / "data"), original.connect() as sql:
+        sql.execute('CREATE TABLE names (name text COLLATE "en-x-icu" PRIMARY KEY)')
+        sql.execute("UPDATE pg_collation SET collversion = 'former' WHERE collname = 'en-x-icu'")
+
+        with pytest.raises(UsageError, match="collations en-x-icu; first run `quorate postgresql repair-collations`"):
+            original.convert("refused")
+
+
 def test_rows_that_another_order_of_text_would_hide_in_their_partition_stop_the_conversion(original, monkeypatch):
     versions = map(str, itertools.count())
     monkeypatch.setattr(Converter, "_collations", lambda _converter, _database: next(versions))
@@ -92,6 +102,7 @@ def test_rows_that_another_order_of_text_would_hide_in_their_partition_stop_the_
         sql.execute("CREATE TABLE codes (code text) PARTITION BY RANGE (code)")
         sql.execute("CREATE TABLE low PARTITION OF codes FOR VALUES FROM ('%') TO ('é'); INSERT INTO low VALUES ('a')")
         sql.execute(NAMES.format(locale="colliculocale" if sql.info.server_version < 170000 else "colllocale"))
+        sql.execute("ALTER COLLATION local REFRESH VERSION")
 
         with pytest.raises(UsageError, match=r"""rows of public\."early's" in the database postgres would belong"""):
             original.convert("refused")

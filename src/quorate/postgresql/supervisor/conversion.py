@@ -19,7 +19,7 @@ from typing import Final
 
 from quorate.base.system.operating_system import command_lines, core_count
 from quorate.kernel.errors import Stopped, UsageError
-from quorate.postgresql.collations import PARTITION_CHECK, RANGE_PARTITIONS
+from quorate.postgresql.collations import IS_USED, OUTDATED_COLLATIONS, PARTITION_CHECK, RANGE_PARTITIONS
 from quorate.postgresql.health import limits
 from quorate.postgresql.moves.stream import INWARD
 from quorate.postgresql.outdated_indexes import IS_COMPUTED, IS_MARKED
@@ -49,9 +49,8 @@ FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE subname ^@ '{IN
 _MISSING_EXTENSIONS: Final = """SELECT string_agg(extname, ', ' ORDER BY extname) FROM pg_extension
 WHERE extname NOT IN (SELECT name FROM pg_available_extensions)"""
 _AWAITED_INDEXES: Final = f"SELECT string_agg(indexrelid::regclass::text, ', ') FROM pg_index WHERE {IS_MARKED}"
-_USED: Final = (
-    "FROM pg_collation WHERE oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)"
-)
+_OUTDATED_NAMES: Final = f"SELECT string_agg(collname, ', ') FROM ({OUTDATED_COLLATIONS}) AS outdated"
+_USED: Final = f"FROM pg_collation WHERE {IS_USED}"
 _COLLATIONS: Final = f"""SELECT pg_database_collation_actual_version(oid) FROM pg_database
 WHERE datname = current_database()
 UNION ALL SELECT collname || pg_collation_actual_version(oid) {_USED} AND collversion IS NOT NULL ORDER BY 1"""
@@ -171,7 +170,7 @@ class Converter:
                 collations = {
                     name: self._collations(name) for name in (bytes.fromhex(text).decode() for text in databases)
                 }
-                self._refuse_awaited_indexes(list(collations))
+                self._refuse_unsound_indexes(list(collations))
                 scripts = {}
                 if former_version < _FIRST_VERSION_WITH_SUBSCRIPTIONS:
                     scripts = {name: self._subscription_states(name) for name in collations}
@@ -190,11 +189,16 @@ class Converter:
     def _release_old_files(self) -> None:
         shutil.rmtree(self._old_data)
 
-    def _refuse_awaited_indexes(self, databases: list[str]) -> None:
-        """`pg_upgrade` leaves out an index that is not valid."""
+    def _refuse_unsound_indexes(self, databases: list[str]) -> None:
+        """`pg_upgrade` leaves out an index that is not valid, and forgets the versions of the collations."""
         for database in databases:
             if names := self._query(database, _AWAITED_INDEXES).strip():
                 raise UsageError(f"the last upgrade has not rebuilt the indexes {names} of the database {database} yet")
+            if names := self._query(database, _OUTDATED_NAMES).strip():
+                raise UsageError(
+                    f"the indexes of the database {database} were sorted by another version of the collations {names}; "
+                    "first run `quorate postgresql repair-collations`"
+                )
 
     def _locks_for_dump(self) -> dict[str, str]:
         """`pg_dump` locks all tables at once, and each has a file.
