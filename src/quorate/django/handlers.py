@@ -21,6 +21,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django import internals
 from quorate.django.cluster_wrapper import ClusterWrapper
+from quorate.django.hidden_errors import refusing_hidden_errors
 from quorate.django.tickets.blocks import block_on_postgresql, is_in_transaction
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts, handler_calls, running_loop, tickets
@@ -105,7 +106,10 @@ def declared(function: Callable[..., T], using: str | None) -> Callable[..., T]:
 
     @functools.wraps(function)
     def call(*args: object, **options: object) -> T:
-        with _declared_block(call, transaction.atomic(using)):
+        with (
+            _declared_block(call, transaction.atomic(using)),
+            refusing_hidden_errors(transaction.get_connection(using)),
+        ):
             result = function(*args, **options)
             if inspect.iscoroutine(result) or inspect.isgenerator(result):
                 result.close()

@@ -10,7 +10,7 @@ from datetime import timedelta
 from unittest import mock
 
 import django
-from django.db import close_old_connections, connection, connections, transaction
+from django.db import DataError, close_old_connections, connection, connections, transaction
 from django.utils import timezone
 from shop import note, plain, sql, task, write
 
@@ -105,6 +105,16 @@ def choose(mode):
 def change_mind():
     note("never")
     transaction.set_rollback(True)
+
+
+@task
+@exactly_once
+def catch_an_error(remedy):
+    note(remedy)
+    with contextlib.suppress(DataError), transaction.atomic() if remedy == "savepoint" else contextlib.nullcontext():
+        sql("SELECT 1 / 0")
+    if remedy == "rollback":
+        transaction.set_rollback(True)
 
 
 def locked(function):
@@ -241,6 +251,12 @@ class Cases(unittest.TestCase):
         assert finished(choose.enqueue("READ ONLY")).status == "SUCCESSFUL"
         assert finished(change_mind.enqueue()).status == "SUCCESSFUL"
         assert (notes(), len(calls)) == ([], 2)
+
+    def test_a_task_does_not_succeed_after_an_error_that_has_undone_its_rows(self):
+        results = [finished(catch_an_error.enqueue(remedy)) for remedy in ("none", "rollback", "savepoint")]
+        assert [result.status for result in results] == ["FAILED", "SUCCESSFUL", "SUCCESSFUL"]
+        assert "has caught an error that undoes its whole transaction" in results[0].errors[-1].traceback
+        assert notes() == ["savepoint"]
 
     def test_the_next_holder_of_a_lock_sees_the_rows(self):
         for result in [count.enqueue() for _ in range(8)]:
