@@ -76,6 +76,9 @@ class Outgoing(msgspec.Struct, frozen=True):
 class OpenTransaction(Protocol):
     """A transaction of the application."""
 
+    # Whether it has begun by itself, so that the program may never end it.
+    is_implicit: bool
+
     def add(
         self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool | None
     ) -> Callable[[], bool]:

@@ -72,7 +72,7 @@ def publish_task(broker: Broker, outgoing: Outgoing, *, is_ticket_required: bool
         send = functools.partial(broker.send, outgoing)
         is_pending = transaction.add(_ticket_of(broker, outgoing), send, is_required=is_ticket_required)
         waits.note_pending(outgoing.message.id, is_pending)
-        _report_if_dropped_alert(transaction, outgoing.message.task)
+        _report_if_dropped(transaction, outgoing.message.task)
     elif execution is not None and execution.has_function_ended:
         broker.send_patiently(execution.with_derived_key(outgoing))
     elif is_ticket_required and not (broker.frameworks or _is_immediate.get()):
@@ -85,8 +85,11 @@ def publish_task(broker: Broker, outgoing: Outgoing, *, is_ticket_required: bool
         send_now(outgoing)
 
 
-def _report_if_dropped_alert(transaction: OpenTransaction, task_name: str) -> None:
-    """Log the place of `except: alert.delay(); raise` when its rollback comes. On Redis, that task would run."""
+def _report_if_dropped(transaction: OpenTransaction, task_name: str) -> None:
+    """Log a rollback that the program may not expect to drop its task, which on Redis would run.
+
+    That is the one of `except: alert.delay(); raise`, and that of a session which is only closed.
+    """
     trace = sys.exc_info()[2]
     if trace is not None:
         place = f"{trace.tb_frame.f_code.co_filename}:{trace.tb_frame.f_lineno}"
@@ -95,6 +98,16 @@ def _report_if_dropped_alert(transaction: OpenTransaction, task_name: str) -> No
             "it; if it must run anyway, publish it in `with quorate.celery.publish_now()`"
         )
         transaction.on_rollback(functools.partial(tickets.warn_once, text))
+    elif transaction.is_implicit:
+        transaction.on_rollback(functools.partial(_report_missing_commit, task_name))
+
+
+def _report_missing_commit(task_name: str) -> None:
+    if sys.exception() is None:
+        tickets.warn_once(
+            f"the task {task_name} was dropped, because its session had changes or locks, and has ended without a "
+            "commit. If it must run, commit that session, or publish it in `with quorate.celery.publish_now()`"
+        )
 
 
 def _ticket_of(broker: Broker, outgoing: Outgoing) -> tickets.NewTicket:

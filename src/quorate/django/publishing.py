@@ -28,6 +28,8 @@ def _identity_of(wrapper: BaseDatabaseWrapper) -> object:
 
 
 class _OpenTransaction:
+    is_implicit = False
+
     def __init__(self, location: locations.Location, choice: TransactionChoice) -> None:
         self._location = location
         self._choice = choice

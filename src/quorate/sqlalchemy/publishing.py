@@ -41,8 +41,21 @@ def _is_active(transaction: "weakref.ref[Any]") -> bool:
     return bool(getattr(transaction(), "is_active", False))
 
 
+def _is_begun(user: users.User) -> bool:
+    """Return whether the program has begun the open transaction itself."""
+    if isinstance(user, Connection):
+        return internals.is_in_block(user)
+    return getattr(user.get_transaction(), "origin", None) != SessionTransactionOrigin.AUTOBEGIN
+
+
+def _has_changes(session: Session) -> bool:
+    """`dirty` also has each object that was given the value that it had."""
+    return bool(session.new or session.deleted) or any(map(session.is_modified, session.dirty))
+
+
 class _OpenTransaction:
-    def __init__(self, source: tickets.TicketSource, connection: Connection) -> None:
+    def __init__(self, source: tickets.TicketSource, connection: Connection, *, is_implicit: bool = False) -> None:
+        self.is_implicit = is_implicit
         self._connection = connection
         self._outbox = outbox_on(source, connection)
 
@@ -56,25 +69,22 @@ class _OpenTransaction:
         return functools.partial(_is_active, weakref.ref(self._connection.get_transaction()))
 
     def on_rollback(self, function: Callable[[], None]) -> None:
-        root = self._connection.get_transaction()
         savepoint = self._connection.get_nested_transaction()
-
-        def after_all(connection: Connection) -> None:
-            if connection.get_transaction() is root:
-                function()
 
         def after_savepoint(connection: Connection, *_event: object) -> None:
             if connection.get_nested_transaction() is savepoint:
                 function()
 
-        event.listen(self._connection, "rollback", after_all)
-        event.listen(self._connection, "rollback_savepoint", after_savepoint)
+        self._outbox.after_rollback.append(function)
+        if savepoint is not None:
+            event.listen(self._connection, "rollback_savepoint", after_savepoint)
 
 
 class _UnconnectedTransaction:
     """That of an asynchronous session, or its savepoint, before its first statement."""
 
     def __init__(self, source: tickets.TicketSource, session: Session, bind: Engine | Connection) -> None:
+        self.is_implicit = not _is_begun(session)
         self._source = source
         self._session = session
         self._bind = bind
@@ -106,6 +116,8 @@ class _UnconnectedTransaction:
 
 class _HandlerTransaction:
     """That of a task with `exactly_once`, while none of its sessions has changes."""
+
+    is_implicit = False
 
     def __init__(self, source: tickets.TicketSource, engine: Engine) -> None:
         self._source = source
@@ -179,6 +191,8 @@ class EngineTransactions:
     def _transactions_among(self, counted: Iterable[users.User]) -> list[_Transaction]:
         """A session and its connection have one transaction."""
         found: dict[object, _Transaction] = {}
+        counted = list(counted)
+        is_implicit = not any(map(_is_begun, counted))
         for user in counted:
             bind = self._bind_of(user)
             assert bind is not None, "it uses this engine"
@@ -188,7 +202,7 @@ class EngineTransactions:
                 continue
             connection = user.connection(bind_arguments={"bind": bind}) if isinstance(user, Session) else user
             if connection not in found and not is_autocommit(connection):
-                found[connection] = _OpenTransaction(self._source, connection)
+                found[connection] = _OpenTransaction(self._source, connection, is_implicit=is_implicit)
         return list(found.values())
 
     def _can_connect(self, session: Session, bind: Engine | Connection) -> bool:
@@ -204,8 +218,7 @@ class EngineTransactions:
             return False
         if isinstance(user, Connection):
             return self._has_counted_transaction(user)
-        is_begun = getattr(transaction, "origin", None) != SessionTransactionOrigin.AUTOBEGIN
-        if is_begun or user.in_nested_transaction() or user.new or user.dirty or user.deleted:
+        if _is_begun(user) or user.in_nested_transaction() or _has_changes(user):
             return True
         connection = internals.connection_in(transaction, bind)  # which shows flushed changes
         is_noted = connection in users.users_of_context()

@@ -2,6 +2,7 @@
 
 import functools
 import weakref
+from collections.abc import Callable
 from typing import Any, Final
 
 from sqlalchemy import Connection, Engine, event
@@ -41,6 +42,7 @@ class EngineOutbox(tickets.Outbox):
         # The pool keeps this object, and must still get back a connection that the program has forgotten.
         self._transaction = weakref.ref(connection.get_transaction() or connection.begin())
         self._is_alone = is_autocommit(connection)
+        self.after_rollback: list[Callable[[], None]] = []
         if self._is_alone and connection.dialect.is_async:
             raise UsageError("an asynchronous connection in AUTOCOMMIT cannot write tickets; use a transaction")
 
@@ -87,7 +89,9 @@ def _flush(connection: Connection, *_event: object) -> None:
         outbox.flush(connection)
 
 
-def _flush_or_undo(connection: Connection, *_event: object) -> None:
+def _prepare_commit(connection: Connection, *_event: object) -> None:
+    if _open_outbox(connection) is None and not connection.invalidated:
+        connection.info.pop(_OUTBOX, None)  # that of an earlier transaction, which has not committed
     try:
         _flush(connection)
     except BaseException:
@@ -98,6 +102,12 @@ def _flush_or_undo(connection: Connection, *_event: object) -> None:
 def _drop_waiting(connection: Connection, *_event: object) -> None:
     if outbox := _open_outbox(connection):
         outbox.drop_waiting()
+
+
+def _tell_of_rollback(connection: Connection) -> None:
+    if outbox := _open_outbox(connection):
+        for function in outbox.after_rollback:
+            function()
 
 
 def _commit(dialect: Any, connection: Any) -> None:
@@ -113,7 +123,8 @@ def _commit(dialect: Any, connection: Any) -> None:
 def watch_transactions(engine: Engine) -> None:
     """Add the listeners for outboxes."""
     event.listen(engine, "before_cursor_execute", _flush)
+    event.listen(engine, "rollback", _tell_of_rollback)
     event.listen(engine, "rollback_savepoint", _drop_waiting)
     for name in ("commit", "prepare_twophase", "commit_twophase"):
-        event.listen(engine, name, _flush_or_undo)
+        event.listen(engine, name, _prepare_commit)
     vars(engine.dialect)["do_commit"] = functools.partial(_commit, engine.dialect)

@@ -274,3 +274,23 @@ def test_an_alert_that_a_rollback_drops_is_logged_with_its_place(site, caplog, i
         asyncio.run(view(raises=True))
     [message] = caplog.messages
     assert message.startswith(f"{__file__}:{view.__code__.co_firstlineno + 7}: the task ship was published while")
+
+
+@pytest.mark.parametrize(("form", "count"), [("read", 1), ("same value", 1), ("changed", 0), ("locked", 0)])
+def test_a_session_that_never_commits_drops_no_task_in_silence(site, caplog, form, count):
+    sessions = site.sessions()
+    tickets.warn_once.cache_clear()
+
+    def session():
+        with sessions() as session:
+            yield session
+
+    @site.api.get("/")
+    def view(session: Annotated[Any, Depends(session)]):
+        order = session.get(Order, 1, with_for_update=form == "locked" or None)
+        if form in ("same value", "changed"):
+            order.state = "paid" if form == "changed" else "unpaid"
+        site.ship.delay()
+
+    assert (site.get("/"), site.ticket_count()) == ([200], count)
+    assert ("the task ship was dropped" in caplog.text) == (count == 0)

@@ -111,6 +111,23 @@ def test_a_database_that_is_read_only_is_not_adopted(url, request):
     assert column(url, "SELECT cluster FROM quorate_binding") == [""]
 
 
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_the_next_commit_on_a_connection_offers_no_job_that_was_rolled_back(url, driver, monkeypatch):
+    offers = []
+    with opened(url, driver) as (engine, queue), sessionmaker(engine)() as session:
+        monkeypatch.setattr(tickets.TicketSource, "wake", lambda _source, lanes=(), *_tickets: offers.extend(lanes))
+        queue.put_in(connection_of(session), "rolled back")
+        with pytest.raises(sa.exc.DataError):
+            session.execute(sa.text("SELECT 1 / 0"))
+        session.rollback()
+
+        with engine.begin() as first, engine.begin() as second:  # the whole pool
+            first.execute(note("first"))
+            second.execute(note("second"))
+
+        assert offers == []
+
+
 def produce(session, queue):
     queue.put_in(connection_of(session), "rolled back", key="a")
     session.rollback()
