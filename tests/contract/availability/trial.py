@@ -1,6 +1,7 @@
 """The journey's shop on three machines with names, TLS, backups, 2 ms and limited bandwidth between them."""
 
 import contextlib
+import json
 import time
 from datetime import UTC, datetime
 
@@ -26,6 +27,7 @@ class Site:
 
     def watch(self, event):
         """Cause an event, and return what the site has seen until the cluster was whole again."""
+        wait_until(self._has_quick_disks, "the end of the last event's sign of a slow disk", PATIENCE_S)
         wait_until(self._keeps_up, "a worker without a backlog", PATIENCE_S)
         with contextlib.closing(event.action(self.rig, self.shop)) as steps:
             try:
@@ -47,6 +49,11 @@ class Site:
         _print_noticed(calls)
         tidy(self.rig)
         return sight_of(calls, before=before, during=during, **counts)
+
+    def _has_quick_disks(self):
+        """That sign outlasts its cause, and meanwhile a switchover to its node is refused."""
+        answers = (json.loads(self.rig.access(machine).ask(b"STATUS")) for machine in self.rig.running())
+        return not any(answer["counters"]["disk_is_slow"] for answer in answers)
 
     def _keeps_up(self):
         """Tasks that have piled up during the last event would raise the rate before the next."""
