@@ -124,6 +124,33 @@ def test_a_file_that_a_person_has_changed_on_its_host_is_replaced_only_on_reques
     assert objections(nodes, f"{by_hand}\ndeployed {theirs}") == []
 
 
+def test_an_older_copy_of_the_directory_replaces_no_newer_file(directory, tmp_path, monkeypatch):
+    """The hosts are pretended. Each has the files of its last deployment."""
+
+    def run(host, action, inputs, _files=None):
+        if action == "prepare":
+            installed[host.wanted.host] = inputs["checksums"].splitlines()
+        elif action != "examine":
+            raise UsageError("it would start now")
+        lines = installed.get(host.wanted.host, [])
+        files = [f"file {line}" for line in lines if "/" in line] + [f"deployed {line}" for line in lines]
+        return "\n".join([FRESH, "has program", f"machine {host.wanted.host}", *files])
+
+    def deploy(copy, *options):
+        with (copy / "node-1.toml").open("a") as file:
+            file.write(f"# edited in {copy.name}\n")
+        return str(CliRunner().invoke(app, ["deploy", str(copy), *options]).exception)
+
+    installed = {}
+    monkeypatch.setattr(Host, "_run", run)
+    newer, older = (shutil.copytree(directory, tmp_path / name) for name in ("newer", "older"))
+
+    assert "would start now" in deploy(newer)
+    assert "would start now" in deploy(newer)
+    assert "a: it has other versions of node-1.toml" in deploy(older)
+    assert "would start now" in deploy(older, "--overwrite")
+
+
 def test_the_unit_of_an_earlier_release_is_replaced_without_an_objection(nodes):
     path = "/etc/systemd/system/quorate-node@.service"
     text = deployed(nodes[0]).replace(hashlib.sha256(nodes[0].files[path]).hexdigest(), "0" * 64)

@@ -19,7 +19,7 @@ from quorate.base.runtime import shared_files
 from quorate.cli.access import Access, access_of_directory
 from quorate.cli.arguments import AllowSlotLoss
 from quorate.cli.backup_options import TIME
-from quorate.cli.deploy import draft, members, naming, plan, restoring, wheel
+from quorate.cli.deploy import checksums, draft, members, naming, plan, restoring, wheel
 from quorate.cli.deploy.hosts import Found, Host, together
 from quorate.cli.deploy.nodes import Wanted, read_nodes
 from quorate.cli.deploy.restoring import Restore
@@ -45,6 +45,7 @@ class _Options:
     allows_downtime: bool
     allows_slot_loss: bool
     timeout_s: float
+    known: frozenset[str] = frozenset()
 
 
 def deploy(
@@ -71,7 +72,7 @@ def deploy(
     ] = False,
     allow_slot_loss: AllowSlotLoss = False,
     overwrite: Annotated[
-        bool, typer.Option("--overwrite", help="Also replace files that were installed or edited on a host by hand.")
+        bool, typer.Option("--overwrite", help="Also replace files of a host that are not from this directory.")
     ] = False,
     timeout: Annotated[float, typer.Option(help="Seconds that each wait may take.", min=1, max=86_400)] = 900,
 ) -> None:
@@ -94,7 +95,8 @@ def deploy(
         begun = restoring.begin(changed, nodes, names, before, skip_ids) if restore else _continued(directory)
         lines = [] if restore else draft.replace_host(changed, names)
         machines = [Host(wanted, options.ssh) for wanted in read_nodes(changed, build=build)]
-        found = _examine(machines, postgresql_version)
+        known = checksums.known_in(directory, [*nodes, *(host.wanted for host in machines)])
+        options, found = replace(options, known=known), _examine(machines, postgresql_version)
         changes = _plan(machines, found, options, begun)
         has_work = _announce(changes, begun, lines)
         _check_restarts(changes, options)
@@ -102,6 +104,7 @@ def deploy(
             return
         if has_work and not yes and sys.stdin and sys.stdin.isatty() and sys.stdout.isatty():
             typer.confirm("Go on?", default=True, abort=True)
+        checksums.record(changed, known, found)
         draft.adopt(changed, directory)
     _carry_out(changes, found, options, begun)
 
@@ -217,9 +220,10 @@ def _plan(hosts: list[Host], found: list[Found], options: _Options, begun: Resto
     """Return the changes of each host."""
     versions, nodes = plan.postgresql_versions(found, options.postgresql_version), [host.wanted for host in hosts]
     formers = begun.former_clusters if begun else []
-    _refuse_for(
-        [*plan.objections(nodes, found, versions, may_overwrite=options.may_overwrite, former_clusters=formers)]
+    objections = plan.objections(
+        nodes, found, versions, may_overwrite=options.may_overwrite, former_clusters=formers, known=options.known
     )
+    _refuse_for([*objections])
     if len(systems := sorted({own.text("system") for own in found})) > 1:
         echo(f"note: the hosts run {' and '.join(systems)}; an index with a collation of ICU works on only one of them")
     if begun is not None and not begun.is_copied and not all(own.has("program") for own in found):

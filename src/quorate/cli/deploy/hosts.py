@@ -7,7 +7,7 @@ import shlex
 import subprocess
 import tarfile
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -24,6 +24,8 @@ from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 _SSH_OPTIONS: Final = ("-T", "-o", "ConnectTimeout=20", "-o", "ServerAliveInterval=15")
 _SSH_FAILED: Final = 255
 _SHOWN_LINE_COUNT: Final = 12
+# A line among the checksums that a host keeps: the directory that has installed them has recorded them too.
+_RECORDED: Final = "recorded 1"
 # The files arrive as an archive on standard input, so no secret is in a command line.
 _UNPACK: Final = """folder=$(mktemp -d) || exit; trap 'rm -rf "$folder"' EXIT
 tar -xf - -C "$folder" && sh "$folder/host.sh" "$1" </dev/null"""
@@ -76,14 +78,17 @@ class Found:
 
     def has_file(self, path: str, content: bytes) -> bool:
         """Return whether it has this content."""
-        return _checksum_line(path, content) in self.all("file")
+        return checksum_line(path, content) in self.all("file")
 
-    def has_own_version(self, path: str) -> bool:
-        """Return whether it exists with a content that no deployment has installed."""
-        return any(line.endswith(f"  {path}") and line not in self.all("deployed") for line in self.all("file"))
+    def has_own_version(self, path: str, known: Collection[str]) -> bool:
+        """Return whether it exists with a content that no deployment has installed, or that is not `known`."""
+        ours = {*self.all("deployed")}
+        if _RECORDED in ours:
+            ours.intersection_update(known)
+        return any(line.endswith(f"  {path}") and line not in ours for line in self.all("file"))
 
 
-def _checksum_line(path: str, content: bytes) -> str:
+def checksum_line(path: str, content: bytes) -> str:
     """Return what sha256sum prints for a file."""
     return f"{hashlib.sha256(content).hexdigest()}  {path}"
 
@@ -136,7 +141,7 @@ class Host:
     def prepare(self, packages: Sequence[str], paths: Sequence[str], installer: Mapping[str, bytes]) -> None:
         """Install some packages, some of its files, and the program if it is given."""
         files = {f"files{path}": self.wanted.files[path] for path in paths}
-        checksums = "\n".join(_checksum_line(path, content) for path, content in self.wanted.files.items())
+        checksums = "\n".join([*(checksum_line(*file) for file in self.wanted.files.items()), _RECORDED])
         inputs = {"packages": " ".join(packages), "changed": " ".join(paths), "checksums": checksums}
         self._run("prepare", inputs, {**files, **installer})
 

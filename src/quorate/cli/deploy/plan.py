@@ -1,6 +1,6 @@
 """Compares what the hosts have with what they should have. It does no I/O."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from enum import Enum
 from typing import Final, NamedTuple
 
@@ -115,17 +115,18 @@ def objections(
     *,
     may_overwrite: bool = False,
     former_clusters: Sequence[str] = (),
+    known: Collection[str] = (),
 ) -> Iterator[str]:
     """Yield each reason not to deploy, with its host. With `may_overwrite`, changes on a host are not a reason.
 
-    `former_clusters` are the earlier names of a cluster that is being restored.
+    `former_clusters` are the earlier names of a cluster that is being restored. For `known`, see `checksums.py`.
     """
     first_names: dict[str, str] = {}
     for wanted, found in zip(nodes, hosts, strict=True):
         texts = [*_of_system(wanted, found, versions), *_of_data(wanted, found, is_restore=bool(former_clusters))]
         texts += [*_of_occupants(wanted, found, former_clusters), *_of_disks(wanted, found)]
         if not may_overwrite:
-            texts += _of_edited_files(wanted, found)
+            texts += _of_edited_files(wanted, found, known)
         if (other := first_names.setdefault(found.text("machine"), wanted.host)) != wanted.host:
             texts.append(f"it is the same machine as {other}")
         yield from (f"{wanted.host}: {text}" for text in texts)
@@ -182,8 +183,8 @@ def _of_occupants(wanted: Wanted, found: Found, former_clusters: Sequence[str]) 
         yield f"port {port} is in use; {advice}"
 
 
-def _of_edited_files(wanted: Wanted, found: Found) -> Iterator[str]:
-    """Object to replacing a file that a person has installed or edited on the host.
+def _of_edited_files(wanted: Wanted, found: Found, known: Collection[str]) -> Iterator[str]:
+    """Object to replacing a file that a person has put on the host, by hand or from another copy of the directory.
 
     The directory of `init` may be older than that file. Its version would then bring back a retired password or a
     revoked certificate, or drop a setting or a key of the backups.
@@ -191,11 +192,13 @@ def _of_edited_files(wanted: Wanted, found: Found) -> Iterator[str]:
     paths = [
         path
         for path, content in wanted.files.items()
-        if path.startswith(f"{CONFIG_DIRECTORY}/") and found.has_own_version(path) and not found.has_file(path, content)
+        if path.startswith(f"{CONFIG_DIRECTORY}/")
+        and found.has_own_version(path, known)
+        and not found.has_file(path, content)
     ]
     if paths:
         yield (
-            f"it has other versions of {_by_folder(paths)}, which this command has not installed; copy the changes "
+            f"it has other versions of {_by_folder(paths)}, which are not from this directory; copy the changes "
             "that you want to keep, such as passwords and revocations, into your own files, and then add --overwrite"
         )
 
