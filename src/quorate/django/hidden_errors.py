@@ -24,6 +24,7 @@ _HIDDEN: Final = (
 @contextlib.contextmanager
 def refusing_hidden_errors(wrapper: BaseDatabaseWrapper) -> Iterator[None]:
     """Surround the function, inside its block. Raise UsageError if that block cannot commit against its wish."""
+    former, depth, is_wanted = wrapper.set_rollback, _savepoint_count(wrapper), False
 
     def set_rollback(rollback: bool) -> None:  # noqa: FBT001
         nonlocal is_wanted
@@ -31,7 +32,6 @@ def refusing_hidden_errors(wrapper: BaseDatabaseWrapper) -> Iterator[None]:
         if _savepoint_count(wrapper) == depth:
             is_wanted = rollback
 
-    former, depth, is_wanted = wrapper.set_rollback, _savepoint_count(wrapper), False
     is_nested = "set_rollback" in vars(wrapper)
     vars(wrapper)["set_rollback"] = set_rollback
     try:
