@@ -5,11 +5,14 @@ the call tells what the function wants.
 """
 
 import contextlib
-from collections.abc import Iterator
+import functools
+import weakref
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from quorate.django import internals
 from quorate.kernel.errors import UsageError
 
 # A transaction status of libpq.
@@ -20,30 +23,27 @@ _HIDDEN: Final = (
     "`transaction.set_rollback(True)` to store nothing"
 )
 
+# The last argument of `set_rollback` on each connection, by the number of savepoints that were open.
+_wishes: Final[weakref.WeakKeyDictionary[BaseDatabaseWrapper, dict[int, bool]]] = weakref.WeakKeyDictionary()
+
 
 @contextlib.contextmanager
 def refusing_hidden_errors(wrapper: BaseDatabaseWrapper) -> Iterator[None]:
     """Surround the function, inside its block. Raise UsageError if that block cannot commit against its wish."""
-    former, depth, is_wanted = wrapper.set_rollback, _savepoint_count(wrapper), False
-
-    def set_rollback(rollback: bool) -> None:  # noqa: FBT001
-        nonlocal is_wanted
-        former(rollback)
-        if _savepoint_count(wrapper) == depth:
-            is_wanted = rollback
-
-    is_nested = "set_rollback" in vars(wrapper)
-    vars(wrapper)["set_rollback"] = set_rollback
-    try:
-        yield
-    finally:
-        if is_nested:
-            vars(wrapper)["set_rollback"] = former
-        else:
-            del vars(wrapper)["set_rollback"]
+    if wrapper not in _wishes:
+        _wishes[wrapper] = {}
+        internals.wrap_method(wrapper, "set_rollback", functools.partial(_note_wish, wrapper))
+    wishes, depth = _wishes[wrapper], _savepoint_count(wrapper)
+    wishes[depth] = False
+    yield
     status = getattr(getattr(wrapper.connection, "info", None), "transaction_status", None)
-    if (wrapper.needs_rollback or status == _IN_ERROR) and not is_wanted:
+    if (wrapper.needs_rollback or status == _IN_ERROR) and not wishes[depth]:
         raise UsageError(_HIDDEN)
+
+
+def _note_wish(wrapper: BaseDatabaseWrapper, set_rollback: Callable[[bool], None], rollback: bool) -> None:  # noqa: FBT001
+    set_rollback(rollback)
+    _wishes[wrapper][_savepoint_count(wrapper)] = rollback
 
 
 def _savepoint_count(wrapper: BaseDatabaseWrapper) -> int:

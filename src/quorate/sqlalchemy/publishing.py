@@ -31,6 +31,8 @@ from quorate.sqlalchemy.ticket_shares import SharedConnection
 from quorate.sqlalchemy.ticket_source import EngineSource
 
 _HAS_WRITTEN: Final = "SELECT txid_current_if_assigned() IS NOT NULL"
+# Each task compares the objects again, so a loop that touches one for each task would take quadratic time.
+_COMPARED_COUNT_MAX: Final = 20
 _BUSY: Final = (
     "a task is published at once, because its connection is in the middle of a COPY, and cannot tell whether its "
     "transaction has changes; to commit the task with them, begin that transaction with begin()"
@@ -50,7 +52,10 @@ def _is_begun(user: users.User) -> bool:
 
 def _has_changes(session: Session) -> bool:
     """`dirty` also has each object that was given the value that it had."""
-    return bool(session.new or session.deleted) or any(map(session.is_modified, session.dirty))
+    if session.new or session.deleted:
+        return True
+    touched = session.dirty
+    return len(touched) > _COMPARED_COUNT_MAX or any(map(session.is_modified, touched))
 
 
 class _OpenTransaction:

@@ -95,6 +95,17 @@ def test_indexes_that_a_former_library_has_sorted_stop_the_conversion(original):
             original.convert("refused")
 
 
+def test_an_index_that_is_sorted_by_code_points_is_not_rebuilt(original):
+    file = "SELECT pg_relation_filenode('codes_pkey')"
+    with running(original.old, original.directory, original.directory / "data"), original.connect() as sql:
+        sql.execute("CREATE TABLE codes (code text COLLATE ucs_basic PRIMARY KEY)")
+        before, converted = sql.execute(file).fetchone(), original.convert("converted")
+
+    (converted / "pg_hba.conf").write_text("local all all trust\n")
+    with running(original.new, original.directory, converted), original.connect() as sql:
+        assert sql.execute(file).fetchone() == before
+
+
 def test_rows_that_another_order_of_text_would_hide_in_their_partition_stop_the_conversion(original, monkeypatch):
     versions = map(str, itertools.count())
     monkeypatch.setattr(Converter, "_collations", lambda _converter, _database: next(versions))

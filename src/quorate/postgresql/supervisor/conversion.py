@@ -51,9 +51,11 @@ WHERE extname NOT IN (SELECT name FROM pg_available_extensions)"""
 _AWAITED_INDEXES: Final = f"SELECT string_agg(indexrelid::regclass::text, ', ') FROM pg_index WHERE {IS_MARKED}"
 _OUTDATED_NAMES: Final = f"SELECT string_agg(collname, ', ') FROM ({OUTDATED_COLLATIONS}) AS outdated"
 _USED: Final = f"FROM pg_collation WHERE {IS_USED}"
+# PostgreSQL's own provider sorts by code points. `ucs_basic` has only got a version when it moved there.
 _COLLATIONS: Final = f"""SELECT pg_database_collation_actual_version(oid) FROM pg_database
 WHERE datname = current_database()
-UNION ALL SELECT collname || pg_collation_actual_version(oid) {_USED} AND collversion IS NOT NULL ORDER BY 1"""
+UNION ALL SELECT collname || pg_collation_actual_version(oid) {_USED} AND collversion IS NOT NULL
+  AND collprovider <> 'b' ORDER BY 1"""
 _REFRESH: Final = rf"""SELECT format('ALTER DATABASE %I REFRESH COLLATION VERSION', current_database())
 UNION ALL SELECT format('ALTER COLLATION %s REFRESH VERSION', oid::regcollation) {_USED} AND collversion IS NOT NULL
 \gexec
