@@ -119,7 +119,9 @@ def parse_packet(packet: bytes) -> Request:
     names, values = words[:-2:2], words[1:-2:2]
     if words[-2:] != [b"", b""] or len(names) != len(values) or not all(names):
         raise Refusal(PROTOCOL_VIOLATION, "invalid startup packet layout")
-    # As in the server, the last value of a name counts.
+    # The port must see the session that the server sees, and there a later `replication` does not undo an earlier one.
+    if repeated := [name for name in (b"user", b"database", b"replication") if names.count(name) > 1]:
+        raise Refusal(PROTOCOL_VIOLATION, f"the startup packet repeats the parameter {repeated[0].decode()}")
     parameters = dict(zip(names, values, strict=True))
     is_replication = parameters.get(b"replication", b"off").lower() not in (b"off", b"false", b"no", b"0")
     user = parameters.get(b"user", b"")

@@ -12,7 +12,7 @@ def packet(body, code=3 << 16):
 
 
 def test_the_user_is_the_one_that_the_server_takes():
-    assert parse_packet(packet(b"user\0postgres\0options\0\0database\0user\0user\0app\0\0")).user == b"app"
+    assert parse_packet(packet(b"options\0\0database\0user\0user\0app\0\0")).user == b"app"
 
 
 @pytest.mark.parametrize("size_bytes", [4, 32, 256])
@@ -28,6 +28,8 @@ def test_a_cancel_request_has_the_key_of_its_backend(size_bytes):
         packet(b"user\0app\0"),
         packet(b"user\0\0"),
         packet(b"user\0postgres\0\0x\0user\0app\0\0"),
+        packet(b"user\0postgres\0user\0app\0\0"),
+        packet(b"user\0feed\0replication\0database\0replication\0true\0\0"),
         packet(b"user\0app\0\0", code=2 << 16),
         CancelKey(1, b"").request(),
         CancelKey(1, bytes(257)).request(),
