@@ -103,6 +103,9 @@ def test_the_file_of_a_node_prevails_over_the_cluster_and_the_guarantees_over_bo
     [
         ("database locale is incompatible with operating system", True),
         ('could not open collator for locale "de": U_FILE_ACCESS_ERROR', True),
+        ('could not create locale "xx_XX": No such file or directory', True),
+        ("collation with OID 21522 does not exist", False),
+        ("cache lookup failed for collation 21522", False),
         ('database "test_collateral" does not exist', False),
         ('database "locales" is not currently accepting connections', False),
     ],

@@ -222,8 +222,11 @@ class Inventory:
 
 
 def is_about_locale(message: str) -> bool:
-    """Return whether an error of PostgreSQL is about a locale. The names that it quotes may contain any word."""
-    return re.search("locale|collat", re.sub(r'(?s)".*"', "", message)) is not None
+    """Return whether an error of PostgreSQL is about a locale. The names that it quotes may contain any word.
+
+    One that names only a collation is about the catalog, as when that collation is dropped during the query.
+    """
+    return "locale" in re.sub(r'(?s)".*"', "", message)
 
 
 def _is_about_shared_memory(error: SqlFailed) -> bool:
