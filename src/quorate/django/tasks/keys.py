@@ -25,6 +25,7 @@ from quorate.django.tasks.lookup import find_state, former_id_key
 from quorate.django.tasks.records import KEY_MARK, Call, progress_key, read_progress, report_key
 from quorate.django.tickets.outbox import run_on
 from quorate.django.tickets.tasks import ID_LENGTH, may_query
+from quorate.django.tickets.watchers import existing_outbox
 from quorate.services import Queue, tickets
 
 _PUBLIC: Final = "public"
@@ -49,10 +50,16 @@ def _schema_of(wrapper: BaseDatabaseWrapper) -> str:
         return str(schema)
     if wrapper.vendor != "postgresql" or hasattr(wrapper, "_join"):
         return _PUBLIC
+    outbox = existing_outbox(wrapper)
+    if outbox is not None and outbox.waiting and outbox.current_schema:
+        return outbox.current_schema
     if may_query(wrapper):
         # A task without a transaction does not need PostgreSQL.
         with contextlib.nullcontext() if wrapper.in_atomic_block else contextlib.suppress(Error):
-            return str(run_on(wrapper, "SELECT current_schema()")[0][0])
+            schema = str(run_on(wrapper, "SELECT current_schema()")[0][0])
+            if outbox is not None:
+                outbox.current_schema = schema
+            return schema
     source = tickets.source_named(wrapper.alias)
     return _PUBLIC if source is None or source.schema is None else source.schema
 

@@ -46,6 +46,8 @@ class DjangoOutbox(tickets.Outbox):
         # The tickets of the open transaction by the ids of their tasks. Several calls with one key share an id.
         self.task_tickets: dict[str, list[str]] = {}
         self.trust = SessionTrust()
+        # The answer of `current_schema()`, until the next statement or the end of the transaction.
+        self.current_schema = ""
         wrapper.execute_wrappers.insert(0, self._execute)  # a block of `execute_wrapper` removes the last one
 
     def add(self, ticket: tickets.NewTicket) -> None:
@@ -71,12 +73,14 @@ class DjangoOutbox(tickets.Outbox):
         """See `Outbox`."""
         super().forget()
         self.task_tickets = {}
+        self.current_schema = ""
 
     def _run(self, statement: str, *parameters: object) -> tickets.Rows:
         return run_on(self._wrapper, statement, *parameters)
 
     def _execute(self, execute: Callable[..., Any], statement: object, *args: object) -> Any:
         self.flush()
+        self.current_schema = ""
         self.trust.note_statement(self._wrapper.connection, statement)
         return execute(statement, *args)
 

@@ -60,6 +60,11 @@ class OpenTicket:
         """See `queue_lines.py`."""
         return self.line.startswith(QUEUE_LINE_MARK)
 
+    @property
+    def claims_key(self) -> bool:
+        """Whether it is a task of Django with a key."""
+        return isinstance(self.call, PutCall) and bool(self.call.backend and self.line) and not self.is_in_queue_line
+
 
 class _JobRecord(msgspec.Struct, array_like=True):
     """The first fields of a stored job, in all formats. No command returns the states of several jobs."""
@@ -367,16 +372,15 @@ class Offer:
 
     async def _claim_keys(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, KeyClaim]:
         """Return the claims of those that are tasks of Django with a key, by their lines. A line has one key."""
-        claims = {}
-        lacks_receipt = functools.partial(self._lacks_receipt, queue)
-        for ticket in tickets:
+
+        async def claim(ticket: OpenTicket) -> KeyClaim:
             assert isinstance(ticket.call, PutCall), "the tickets are of one kind"
-            if ticket.call.backend and ticket.line and not ticket.is_in_queue_line and ticket.line not in claims:
-                payload = await self._payload_of(ticket)
-                claims[ticket.line] = await self._source.claim_key(
-                    ticket.call.backend, tx, queue, payload, lacks_receipt
-                )
-        return claims
+            payload = await self._payload_of(ticket)
+            return await self._source.claim_key(ticket.call.backend, tx, queue, payload, lacks_receipt)
+
+        lacks_receipt = functools.partial(self._lacks_receipt, queue)
+        firsts = {ticket.line: ticket for ticket in reversed(tickets) if ticket.claims_key}
+        return dict(zip(firsts, await asyncio.gather(*map(claim, firsts.values())), strict=True))
 
     async def _put_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, Verdict]:
         fates: dict[str, Verdict] = {}

@@ -42,6 +42,8 @@ def _target_of(ticket: OpenTicket) -> str:
     """Return a name for tickets that go to one queue, stream or run, one after the other."""
     if isinstance(ticket.call, PutCall) and not ticket.line:
         return f"queue {ticket.call.queue}"
+    if isinstance(ticket.call, PutCall) and ticket.claims_key:  # each key has a line
+        return f"keys {ticket.call.queue}"
     return ticket.line
 
 

@@ -11,7 +11,9 @@ from psycopg import IsolationLevel
 from shop import note, plain, sql, task
 
 from quorate.django import exactly_once
+from quorate.django.tasks import with_options
 from quorate.django.tasks.framework import signals
+from quorate.services.tickets import offers
 
 traces = []
 
@@ -93,6 +95,32 @@ class Trips(unittest.TestCase):
         assert [self.trips_of_a_commit(count) for count in (0, 1, 50)] == [3, 3, 3]
         sql("RESET ROLE")
         assert [self.trips_of_a_commit(count) for count in (0, 1, 50)] == [3, 4, 4]
+
+    def test_tasks_with_keys_share_their_trips_and_their_offers(self):
+        def note_offer(offer):
+            sizes.append(len(offer._tickets))
+            return make(offer)
+
+        finished(plain.enqueue("the process finds its tables"))
+        make, sizes = offers.Offer.make, []
+        with mock.patch.object(offers.Offer, "make", note_offer):
+            trace = Trace()
+            with transaction.atomic():
+                results = [with_options(plain, key=f"k{n % 40}").enqueue(f"keyed {n}") for n in range(50)]
+            trace.end()
+            assert all(finished(result).status == "SUCCESSFUL" for result in results)
+        assert trace.trip_count <= 6
+        assert max(sizes) == 50
+        assert sorted(text for text in notes() if "keyed" in text) == sorted(f"keyed {n}" for n in range(40))
+
+    def test_a_key_follows_the_schema_within_a_transaction(self):
+        sql("CREATE SCHEMA IF NOT EXISTS tenant")
+        with transaction.atomic():
+            ids = [with_options(plain, key="k").enqueue("").id for _ in range(2)]
+            sql("SET LOCAL search_path = tenant, public")
+            ids.append(with_options(plain, key="k").enqueue("").id)
+            transaction.set_rollback(True)
+        assert ids[0] == ids[1] != ids[2]
 
     def test_parameters_that_the_server_binds_need_a_trip_more(self):
         self.addCleanup(connection.close)
