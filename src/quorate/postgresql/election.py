@@ -338,6 +338,8 @@ class Election:
             and record.nodes[node].lack_count <= signs.entry.lack_count
         ]
         current = [node for node in signs.current if node in successors]
+        if record.preferred == self.node:
+            return Change(replace(record, preferred=0), "the switchover is called off")
         if record.preferred and signs.is_handover_abandoned:
             return Change(replace(record, preferred=0), "the switchover is abandoned, because sessions are busy")
         if record.preferred in current:

@@ -243,6 +243,12 @@ def test_a_standby_stops_for_a_clone_only_while_the_primary_answers():
     assert isinstance(step_of(2, Following(4), SERVING, needs_clone=True, history=history), steps.Restart)
 
 
+def test_a_primary_that_still_serves_ends_a_switchover_that_prefers_itself():
+    step = step_of(1, LEADING, replace(SERVING, preferred=1), streaming=(2, 3), current=(2, 3))
+
+    assert step == steps.Change(SERVING, "the switchover is called off")
+
+
 def test_a_primary_hands_over_only_to_a_standby_that_has_replayed_its_wal():
     record, signs = replace(SERVING, preferred=2), {"streaming": (2, 3)}
 

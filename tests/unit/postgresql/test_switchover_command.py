@@ -79,24 +79,25 @@ def test_no_session_is_ended_for_a_standby_with_a_slow_disk(wanted):
 def test_a_switchover_is_called_off_if_the_disk_of_its_successor_becomes_slow_before_the_primary_stops():
     class Draining(StoredInMemory):
         async def put(self, data, _version):
-            self._record = decode_record(data)
-            self.successors.append(self._record.preferred)
+            self.successors.append((record := decode_record(data)).preferred)
+            self._record = replace(record, preferred=0) if record.preferred == record.primary else record
             self.conditions[3] = Condition(is_slow=True)
 
     with pytest.raises(Refused, match=r"node 1 stays the primary; the disk of node 3 is slow"):
         switch_over(stored := Draining(None), 3)
 
-    assert stored.successors == [3, 0]
+    assert stored.successors == [3, 1]
 
 
-def test_after_that_stop_the_former_primary_is_preferred_to_a_successor_with_a_slow_disk():
+@pytest.mark.parametrize("is_stop_recorded", [True, False])
+def test_after_that_stop_the_former_primary_is_preferred_to_a_successor_with_a_slow_disk(is_stop_recorded):
     class Stopping(StoredInMemory):
         async def put(self, data, _version):
             self.successors.append((record := decode_record(data)).preferred)
-            if record.primary:
-                self._record = replace(record.next_epoch(), preferred=record.preferred)
-            else:
-                self._record = replace(record, primary=record.preferred, preferred=0, is_serving=True)
+            if record.preferred == 3:
+                self._record = record.next_epoch() if is_stop_recorded else record
+            else:  # without a preference, any member may win
+                self._record = replace(elected(record, record.preferred or 3), preferred=0)
             self.conditions[3] = Condition(is_slow=True)
 
     with pytest.raises(Refused, match="node 1 was elected again"):

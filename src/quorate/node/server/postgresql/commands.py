@@ -216,10 +216,8 @@ def _preferring(record: Record, *, node: int, epoch: int) -> Record:
 
 
 def _called_off(record: Record, *, node: int, former_primary: int) -> Record:
-    """A primary that has stopped already gets the head start in the election."""
-    if record.preferred != node:
-        return record
-    return replace(record, preferred=0 if record.primary else former_primary)
+    """The primary may be stopping already, and then needs the head start in the election. Otherwise it clears this."""
+    return replace(record, preferred=former_primary) if record.preferred == node else record
 
 
 def _paused(record: Record, *, pause: Pause) -> Record:
