@@ -76,6 +76,8 @@ class View(_Message, frozen=True):
     addresses: dict[str, list[str]] = {}
     # Whether replies wait for roll calls, and not only for the lease.
     holds_roll_calls: bool = False
+    # The nodes that report a slow disk.
+    slow: tuple[int, ...] = ()
 
 
 class WalBytes(_Message, frozen=True):

@@ -238,19 +238,22 @@ class Election:
 
     def _is_first_choice(self, candidates: list[int], record: Record, signs: Signs) -> bool:
         """Any candidate is safe. This only gives the best one a head start."""
+        # A promotion makes dozens of syncs in a row, while all clients wait.
+        slow = () if {*candidates} <= {*signs.slow} else signs.slow
+        successor = 0 if record.preferred in slow else record.preferred
 
         def merit(node: int) -> tuple[object, ...]:
             """A primary that has stopped may only seem fitter than its successor, because it no longer looks."""
-            vote = record.votes[node]
-            return node == record.preferred, record.nodes[node].fitness, vote.readiness, vote.position, -node
+            vote, fitness = record.votes[node], record.nodes[node].fitness
+            return node == successor, fitness, vote.readiness, node not in slow, vote.position, -node
 
-        best, successor = max(candidates, key=merit), record.preferred
+        best = max(candidates, key=merit)
         if successor not in (0, self.node) and (successor == best or successor not in record.votes):
             return signs.waited_s > _SUCCESSOR_PATIENCE_S
         if best != self.node:
             return signs.waited_s > 2 * _PATIENCE_S
         is_ideal = signs.entry.fitness == BEST_FITNESS and signs.readiness is Readiness.READY
-        if is_ideal and record.preferred in (0, self.node):
+        if is_ideal and successor in (0, self.node):
             return True
         return len(record.votes) == len(record.all_members) or signs.waited_s > _PATIENCE_S
 

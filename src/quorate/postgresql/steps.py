@@ -97,6 +97,8 @@ class Signs(msgspec.Struct, frozen=True, kw_only=True):
     removed: tuple[int, ...] = ()
     # The voters to which this node has no link.
     unreached: tuple[int, ...] = ()
+    # The nodes that report a slow disk.
+    slow: tuple[int, ...] = ()
 
     readiness: Readiness = Readiness.DOWN
     # False while the server could not run, or has just failed.

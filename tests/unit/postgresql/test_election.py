@@ -279,6 +279,15 @@ def test_the_others_wait_for_the_late_vote_of_the_successor_but_not_forever(node
     assert step_of(node, FENCED, record, waited_s=4).record.primary == node
 
 
+@pytest.mark.parametrize("preferred", [0, 1])
+@pytest.mark.parametrize(("slow", "first"), [((), 1), ((1,), 2), ((1, 2), 3), ((1, 2, 3), 1)])
+def test_a_member_with_a_slow_disk_gets_no_head_start_before_another(preferred, slow, first):
+    vote = Vote(END, Readiness.READY, 77)
+    record = replace(electing(n1=vote, n2=vote, n3=vote), preferred=preferred)
+
+    assert [node for node in (1, 2, 3) if step_of(node, FENCED, record, slow=slow) != steps.Wait()] == [first]
+
+
 def lacking(*counts):
     entries = (replace(ENTRY, lacks=listed([f"the extension e{n}" for n in range(count)])) for count in counts)
     return replace(SERVING, nodes=dict(enumerate(entries, 1)))

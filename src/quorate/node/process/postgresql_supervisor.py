@@ -184,8 +184,10 @@ class SupervisorProcess:
             unreached = tuple(voter for voter in voters if voter != node.config.node and not node.links.is_up(voter))
             removed, abandoning_epoch = self._stored.removed(), self._stored.drains.abandoning_epoch
             holds_roll_calls = node.formats.current >= _ROLL_CALL_FORMAT and not node.config.lease_reads
+            slow = tuple(other for other, condition in node.links.conditions.items() if condition.is_slow)
+            addresses = self._addresses.known
             view = channel.View(
-                data, version, voters, removed, unreached, abandoning_epoch, self._addresses.known, holds_roll_calls
+                data, version, voters, removed, unreached, abandoning_epoch, addresses, holds_roll_calls, slow
             )
             if view != last:
                 self._send(last := view)

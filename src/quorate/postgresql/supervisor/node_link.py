@@ -42,6 +42,7 @@ class Seen(NamedTuple):
     unreached: tuple[int, ...] = ()
     abandoning_epoch: int = 0
     holds_roll_calls: bool = False
+    slow: tuple[int, ...] = ()
 
     @property
     def is_cut_off(self) -> bool:
@@ -112,10 +113,10 @@ class NodeLink(logging.Handler):
     def _read(self) -> None:
         while (message := read_message(self._input)) is not None:
             match message:
-                case View(data, version, voters, removed, unreached, abandoning_epoch, addresses, holds_roll_calls):
+                case View(data, version, voters, removed, unreached, abandoning_epoch, addresses, holds_calls, slow):
                     assume_addresses(addresses)
                     record = decode_record(data) if data else None
-                    self.seen = Seen(record, version, voters, removed, unreached, abandoning_epoch, holds_roll_calls)
+                    self.seen = Seen(record, version, voters, removed, unreached, abandoning_epoch, holds_calls, slow)
                     self.on_view()
                 case WalBytes():
                     self._wal_bytes.put(message)

@@ -222,6 +222,7 @@ class Supervisor:
             voters=seen.voters,
             removed=seen.removed,
             unreached=seen.unreached,
+            slow=seen.slow,
             readiness=self._readiness(),
             may_start=has_programs and not self._link.is_stopping,
             fault=self._fault(),
