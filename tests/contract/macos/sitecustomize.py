@@ -67,5 +67,6 @@ if __name__ == "sitecustomize":
     for module, names in HIDDEN.items():
         for name in names.split():
             vars(module).pop(name, None)
+    os.process_cpu_count = os.cpu_count  # as `os` defines it where `sched_getaffinity` is missing
     os.path.exists, os.access = without_hidden_paths(os.path.exists), without_hidden_paths(os.access)
     sys.addaudithook(refuse)
