@@ -16,7 +16,7 @@ def test_every_fault_and_route_gets_a_row():
     assert done.returncode == 0, done.stderr
     rows = [line.split(" | ")[0] for line in done.stdout.splitlines() if line.startswith("| ")]
     assert rows[1:5] == ["| kill", "| freeze", "| partition", "| switchover"]
-    assert rows[6:] == ["| Django"] * 5 + ["| pgbench"] * 4
+    assert rows[6:] == ["| Django's transaction"] * 6 + ["| Django's page"] * 6 + ["| pgbench"] * 5
     assert "\n0 of " in done.stdout
 
 
