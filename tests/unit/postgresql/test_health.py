@@ -80,6 +80,12 @@ def test_a_cancelled_statement_gets_time_to_delete_its_files(primary, levels):
     assert not primary.is_short_at(Space.ENOUGH, after_s=1)
 
 
+def test_a_server_that_is_stopped_for_its_disk_is_not_blamed_with_the_last_line_of_its_log(primary):
+    primary.note(DISKS[Space.FULL], facts.ServerEnded("checkpoint complete", may_be_in_copy=True))
+
+    assert primary.health.own_failures(primary.now_s) == ["the server was stopped, because its disk was nearly full"]
+
+
 def test_further_cancels_do_not_hide_a_disk_that_stays_short(primary):
     primary.results[OfNode.CANCEL_LARGEST_WRITER] = facts.WriterCancelled()
 

@@ -67,6 +67,8 @@ class Health:
                 self._note_chore(now_s, fact)
             case facts.StepFailed(cause):
                 self.failures.note(now_s, cause)
+            case facts.ServerEnded() if self.room.level is Space.FULL:
+                self.failures.note(now_s, "the server was stopped, because its disk was nearly full")
             case facts.ServerEnded(reason, may_be_in_copy):
                 may_be_in_copy &= self.room.level < Space.SHORT
                 self.failures.note(now_s, f"the server has ended: {reason}", may_be_in_copy=may_be_in_copy)
