@@ -16,6 +16,8 @@ from quorate.kernel.errors import Refused
 
 _OLD: Final = "The repository of the old cluster. Default: the one from which the copy was restored."
 _SETTING_TIMEOUT_S: Final = 120
+_DATABASES: Final = """SELECT datname, datallowconn FROM pg_database
+WHERE datname <> 'template0' AND datconnlimit <> -2 ORDER BY datname"""
 
 
 @for_admin
@@ -57,14 +59,26 @@ def _origin_of(access: Access) -> Origin:
 def _move_sequences(access: Access, origin: Origin, location: str, key_file: str) -> None:
     from quorate.cli.postgresql_access import current_info, superuser_session
     from quorate.node.backups.postgresql.sequences import move_sequences, read_used_values
-    from quorate.node.backups.postgresql.tickets import DATABASES
+    from quorate.postgresql.session import Session, quoted_name
 
     archive, replacements = open_timeline(location, key_file).archive, open_replacements(location, key_file)
     used = read_used_values(archive, origin, time.time_ns() // 1_000, echo, replacements)
     connect = partial(superuser_session, access, current_info(access))
     with connect("postgres") as session:
-        databases = [name for (name,) in session.rows(DATABASES)]
-    for line in move_sequences(connect, databases, used):
+        is_open = {name: allows == "t" for name, allows in session.rows(_DATABASES)}
+
+    def enter(database: str) -> Session:
+        """A closed database is open only for the moment of the login."""
+        if is_open[database]:
+            return connect(database)
+        with connect("postgres") as outside:
+            outside.rows(f"ALTER DATABASE {quoted_name(database)} ALLOW_CONNECTIONS true")
+            try:
+                return connect(database)
+            finally:
+                outside.rows(f"ALTER DATABASE {quoted_name(database)} ALLOW_CONNECTIONS false")
+
+    for line in move_sequences(enter, is_open, used):
         echo(line)
 
 

@@ -5,6 +5,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import psycopg
 import pytest
 
 import quorate
@@ -72,6 +73,25 @@ def test_a_copy_runs_no_job_until_it_is_promoted_and_then_continues_beyond_the_o
                 [3_278, 1_002, 34],
             )  # any recovery skips 32
             assert "not a restored copy" in original.backup("release-jobs", "--at", site.at, status=1)
+
+
+def test_a_promotion_moves_the_sequences_of_a_closed_database_which_stays_closed(programs):
+    with new_original(programs, test_every="") as original:
+        with original.site.sql() as sql:
+            sql.execute("CREATE DATABASE closed")
+            with psycopg.connect(original.site.database, dbname="closed") as inside:
+                inside.execute("CREATE SEQUENCE invoices; SELECT setval('invoices', 77)")
+            sql.execute("ALTER DATABASE closed ALLOW_CONNECTIONS false")
+        original.archived_us()
+        node = LocalNode(original.directory, original.programs, PASSWORD)
+        original.backup("restore", "--config", node.config)
+        with node.running() as site, site.sql() as sql:
+            original.backup("promote", "--at", site.at)
+
+            assert sql.execute("SELECT datallowconn FROM pg_database WHERE datname = 'closed'").fetchone() == (False,)
+            sql.execute("ALTER DATABASE closed ALLOW_CONNECTIONS true")
+            with psycopg.connect(site.database, dbname="closed") as inside:
+                assert inside.execute("SELECT nextval('invoices')").fetchone()[0] > 1_077
 
 
 def test_a_copy_runs_no_pg_cron_until_it_is_released_or_its_backup_replaces_production(programs):

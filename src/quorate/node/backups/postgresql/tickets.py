@@ -12,7 +12,7 @@ from quorate.services import Rebinding, tickets
 NO_WAIT: Final = "SET lock_timeout = '1s'"
 """A recovered server has no other client. Only a prepared transaction can hold a lock there, and it never ends."""
 _PRIVATE_COPY: Final = "private-copy"
-DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname"
+_DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname"
 _ALLOW: Final = """UPDATE pg_database SET datallowconn = true WHERE NOT datallowconn AND datname <> 'template0'
 RETURNING oid"""
 _SCHEMAS: Final = """SELECT nspname, pg_get_userbyid(min(relowner))
@@ -45,7 +45,7 @@ def forbid_connections(login: Login, oids: Sequence[str]) -> None:
 def open_databases(login: Login, report: Callable[[str], None]) -> list[str]:
     """Return those that a session can enter, and report the others. One of those must not stop the whole restore."""
     with Session(login, None) as session:
-        names = [name for (name,) in session.rows(DATABASES)]
+        names = [name for (name,) in session.rows(_DATABASES)]
     found = []
     for name in names:
         try:
