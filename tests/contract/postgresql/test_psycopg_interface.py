@@ -105,7 +105,7 @@ def adapters(conn):
 
     conn.adapters.register_dumper(Fraction, FractionDumper)
     set_json_dumps(lambda _: "[1]", conn)
-    set_json_loads(len, conn)
+    set_json_loads(lambda text: [len(text)], conn)
     cursor = conn.cursor()
     cursor.adapters.register_loader("numeric", FloatLoader)
     for runner in (cursor, conn):
