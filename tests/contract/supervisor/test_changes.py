@@ -134,7 +134,7 @@ def test_a_failover_repeats_no_committed_value_of_a_sequence_and_fakes_no_logica
     with rig.serving(after=info.epoch)[0].superuser() as sql:
         assert sql.execute("INSERT INTO numbered DEFAULT VALUES RETURNING id").fetchone()[0] > last
         assert sql.execute("SELECT * FROM scratch").fetchall() == []
-        with pytest.raises(psycopg.errors.UndefinedObject):
+        with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="physical"):  # it only holds the name
             sql.execute("SELECT pg_logical_slot_peek_binary_changes('feed', NULL, NULL)")
 
     rig.heal()
