@@ -225,9 +225,10 @@ class Sources(Verifier):
             self.check("imported", db, [check_export])
 
     def verify_snapshots(self) -> None:
-        with self.new_node("snapshot", "restore", *sorted(self.root.glob("files/node-*.snapshot"))) as db:
+        restore = ("cluster", "snapshot", "restore")
+        with self.new_node(*restore, *sorted(self.root.glob("files/node-*.snapshot"))) as db:
             self.check("restored", db, CLUSTER.values())
-        with self.new_node("snapshot", "restore", self.root / "files" / "django.snapshot"):
+        with self.new_node(*restore, self.root / "files" / "django.snapshot"):
             self.check_django("embedded", f"{url_of(self.port, 1)}/app")
 
     def verify_lines(self) -> None:
