@@ -278,11 +278,11 @@ def misconfigured(site):
 def other_version(site):
     """Only the number differs; test_upgrade.py runs the real previous release."""
     node, file = site.nodes[3], site.cluster.directory / "sitecustomize.py"
-    file.write_text("import quorate.version; quorate.version.__version__ = '0.1.9'")
+    file.write_text("import quorate.version; quorate.version.__version__ += '.post1'")
     node.end()
     node.prefix = ["env", f"PYTHONPATH={file.parent}:{ROOT / 'src'}"]
     node.start()
-    yield r"0.1.9 \(node 3\)"
+    yield r"\.post1 \(node 3\)"
     file.unlink()
 
 
