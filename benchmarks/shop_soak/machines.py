@@ -61,7 +61,7 @@ def new_machines(output: Path, *, backup_every_s: int) -> Iterator[tuple[Rig, Bu
             machine.configure(_WAL_SETTINGS)
             periods = {"every_s": backup_every_s, "keep_s": 3 * backup_every_s}
             tables = _TABLES.format(repository=REPOSITORY, disk=machine.disk, **periods)
-            machine.edit('[backups]\nrepository = ""\nkeep = "7d"\n', tables)
+            machine.edit('[backups]\nwanted = false\nrepository = ""\nkeep = "7d"\n', tables)
         try:
             yield rig, bucket
         finally:
