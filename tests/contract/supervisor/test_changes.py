@@ -118,25 +118,34 @@ def test_a_rollout_stops_no_standby_while_the_other_one_does_not_replay(rig, pri
         assert "restarting" not in printed
 
 
-def test_a_failover_repeats_no_committed_value_of_a_sequence_and_fakes_no_logical_slot(rig):
-    rig.cli("quorate postgresql settings wal_level=logical", timeout_s=300)
+def test_a_failover_repeats_no_committed_value_of_a_sequence(rig):
     primary, info = rig.serving()
-    with primary.superuser() as sql:
-        sql.execute("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')")
     with rig.connect() as sql:
         sql.execute("CREATE TABLE numbered (id serial PRIMARY KEY); CREATE UNLOGGED TABLE scratch AS SELECT 1")
         [(last,)] = sql.execute("INSERT INTO numbered DEFAULT VALUES RETURNING id")
     wait_until(lambda: "unlogged tables app.public.scratch" in primary.problems(), timeout_s=120)
-    assert "a failover loses the logical replication slots feed" in primary.problems()
 
     primary.kill()
 
     with rig.serving(after=info.epoch)[0].superuser() as sql:
         assert sql.execute("INSERT INTO numbered DEFAULT VALUES RETURNING id").fetchone()[0] > last
         assert sql.execute("SELECT * FROM scratch").fetchall() == []
-        with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="physical"):  # it only holds the name
-            sql.execute("SELECT pg_logical_slot_peek_binary_changes('feed', NULL, NULL)")
 
+
+def test_a_failover_fakes_no_logical_slot(rig, programs):
+    if programs is not None:
+        pytest.skip("from PostgreSQL 17 on, each logical slot has copies")
+    rig.cli("quorate postgresql settings wal_level=logical", timeout_s=300)
+    primary, info = rig.serving()
+    with primary.superuser() as sql:
+        sql.execute("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')")
+    wait_until(lambda: "a failover loses the logical replication slots feed" in primary.problems(), timeout_s=120)
+
+    primary.kill()
+
+    only_its_name_is_held = pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="physical")
+    with rig.serving(after=info.epoch)[0].superuser() as sql, only_its_name_is_held:
+        sql.execute("SELECT pg_logical_slot_peek_binary_changes('feed', NULL, NULL)")
     rig.heal()
     with primary.superuser() as sql:
         assert wait_until(lambda: not sql.execute("SELECT FROM pg_replication_slots WHERE slot_name = 'feed'").rowcount)
