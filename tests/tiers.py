@@ -131,7 +131,6 @@ CI = Tier(
         "tests/contract/test_client_imports.py",
         "tests/contract/test_skipped_time.py::test_the_plugin_imports_",
         "tests/contract/postgresql_port/test_port_cuts.py",
-        "tests/releases/test_postgresql_repository.py",
         "tests/unit/postgresql/",
         "tests/unit/node/backups/test_postgresql_",
         "tests/unit/node/backups/test_continuous_archive.py",
@@ -142,8 +141,6 @@ CI = Tier(
         "tests/contract/celery/test_formats.py",
         "tests/contract/celery/test_producers.py",
         "tests/contract/celery/test_results.py",
-        "tests/sim/services/test_ticket_backlogs.py",
-        "tests/contract/celery/test_races.py",
         "tests/contract/test_django_cache_copies.py",
         "tests/sim/services/test_key_copies.py",
         "tests/sim/services/test_restored_runs.py",
@@ -153,9 +150,19 @@ CI = Tier(
     fast=("tests/releases/", "tests/unit/"),
     too_slow=(
         "tests/contract/finder/test_whole_suites.py::test_each_kind_of_race_",
+        # The planted races also check the verdicts of searches.
+        "tests/contract/races/test_explanations.py",
+        "tests/contract/races/test_true_verdicts.py",
         # The journey searches a Django project with tickets.
-        "tests/contract/finder/test_with_tickets.py::test_a_race_of_two_tasks_",
+        "tests/contract/finder/test_with_tickets.py",
+        "tests/contract/races/test_django_stack.py::test_the_proofs_of_a_project_pass",
         "tests/contract/tickets/test_generated_projects.py::test_the_same_holds_if_each_task_",
+        # These test the runner of the long runs, and each starts pytest many times.
+        "tests/tidy/test_gate.py::test_a_file_that_has_ended_",
+        "tests/tidy/test_gate.py::test_a_rotation_names_",
+        "tests/tidy/test_gate.py::test_a_stopped_run_",
+        "tests/tidy/test_gate.py::test_each_fault_fails_",
+        "tests/tidy/test_gate.py::test_quick_files_come_first_",
     ),
 )
 # All tests of the three steps, for `.ci/full steps`.
