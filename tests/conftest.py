@@ -22,9 +22,14 @@ pytest_plugins = ["tests.bounds", "tests.heap", "tests.patches", "tests.tiers", 
 
 # Tests with real processes mostly wait, so they get a worker in addition to one per core. They come first in the order,
 # and xdist hands out consecutive tests, so one worker runs them while the others compute at a lower priority. A worker
-# that has finished takes tests from the end of another's share.
+# that has finished takes tests from the end of another's share. A cluster under load needs more than a core, and three
+# of them starve each other. So those tests come first of all, where they run one after the other.
 REAL_RANKS = {
+    "tests/contract/journey/": -3,
+    "tests/contract/live_import/": -3,
+    "tests/contract/supervisor/": -3,
     "tests/contract/test_trial": -3,
+    "tests/releases/": -3,
     "tests/contract/foreign/": -1,
     "tests/contract/scale/": -1,
     "tests/unit/": -1,
