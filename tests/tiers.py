@@ -148,6 +148,8 @@ CI = Tier(
         "tests/contract/live_import/test_switches.py::test_a_shop_moves_in_and_back_under_load",
     ),
     fast=("tests/releases/", "tests/unit/"),
+    # That engine is frozen.
+    left_out=("tests/unit/sql/",),
     too_slow=(
         "tests/contract/finder/test_whole_suites.py::test_each_kind_of_race_",
         # The planted races also check the verdicts of searches.
