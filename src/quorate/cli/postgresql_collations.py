@@ -19,7 +19,12 @@ from quorate.kernel.errors import QuorateError, Refused, UsageError
 from quorate.postgresql.collations import OUTDATED, outdated_collations, repair_collations
 
 _WAIT_S: Final = 120.0
-_DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1"
+_DATABASES: Final = """SELECT datname, datallowconn FROM pg_database
+WHERE datname <> 'template0' AND datconnlimit <> -2 ORDER BY 1"""
+_NOT_EXAMINED: Final = (
+    "the database {0} cannot be examined, because it has ALLOW_CONNECTIONS false. After you allow them, run "
+    "`quorate postgresql repair-collations {0}` before anything writes to it"
+)
 
 
 @for_admin
@@ -32,9 +37,12 @@ def repair(
     """Rebuild the indexes that an update of glibc or ICU has outdated, and record the new versions."""
     info = wait_for(lambda: _serving(access), _WAIT_S)
     with superuser_session(access, info, "postgres") as session:
-        existing = [name for (name,) in session.rows(_DATABASES)]
-    if unknown := [name for name in databases or () if name not in existing]:
-        raise UsageError(f"the database {unknown[0]!r} does not exist")
+        is_open = {name: allows == "t" for name, allows in session.rows(_DATABASES)}
+    for name in databases or ():
+        if name not in is_open:
+            raise UsageError(f"the database {name!r} does not exist")
+        if not is_open[name]:
+            raise Refused(_NOT_EXAMINED.format(name))
     if not databases and _awaits_primary(info):
         if not allow_slot_loss:
             require_slots_without(access, [info.primary])
@@ -42,20 +50,23 @@ def repair(
         node_accesses(access)[info.primary].ask(b"RESTART")
         former_epoch = info.epoch
         info = wait_for(lambda: _serving(access, after_epoch=former_epoch), _WAIT_S)
-    repaired_count, failures = 0, []
-    for database in databases or existing:
+    repaired_count, failures, others = 0, [], ""
+    for database in databases or is_open:
         try:
-            if _has_repaired(access, info, database, jobs):
+            if not is_open[database]:
+                echo(f"warning: {_NOT_EXAMINED.format(database)}")
+                others = "in the other databases, "
+            elif _has_repaired(access, info, database, jobs):
                 repaired_count += 1
         except QuorateError as cause:
             failures.append(f"{database}: {cause}")
     if failures:
         raise Refused(f"{'; '.join(failures)}. Correct that with `quorate postgresql shell`, and repeat this command")
     if not repaired_count:
-        echo(f"no collation is outdated on the primary, node {info.primary}")
+        echo(f"{others}no collation is outdated on the primary, node {info.primary}")
     elif not databases:
         wait_for(lambda: _require_open(access), _WAIT_S)
-        echo("no collation is outdated, and the databases are open")
+        echo(f"{others}no collation is outdated, and the databases are open")
 
 
 def _serving(access: Access, after_epoch: int = 0) -> PostgresqlInfo:

@@ -322,6 +322,18 @@ def test_a_collation_of_another_version_closes_only_its_database_until_one_comma
         wait_until(lambda: "lacks" not in primary.problems())
 
 
+def test_the_repair_of_collations_does_not_call_a_database_sound_that_it_cannot_enter(rig):
+    with rig.connect() as sql:
+        sql.execute("CREATE DATABASE attic ALLOW_CONNECTIONS false")
+        of_all = rig.cli("quorate postgresql repair-collations")
+        of_one = rig.cli("quorate postgresql repair-collations attic", status=1)
+        sql.execute("DROP DATABASE attic")
+
+    assert "the database attic cannot be examined" in of_all
+    assert "in the other databases, no collation is outdated" in of_all
+    assert "ALLOW_CONNECTIONS false" in of_one
+
+
 @pytest.mark.promise("A copy is given up only to a primary that has won a majority")
 def test_no_command_of_a_client_reaches_the_record(rig):
     with no_failover(rig), checked_load(rig):
