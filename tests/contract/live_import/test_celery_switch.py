@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from quorate.postgresql.move_locks import ANNOUNCEMENT_KEY, RUNNING_TASKS_KEY
-from tests.contract.celery.conftest import Shop, node  # noqa: F401
+from tests.contract.celery.conftest import Shop
 from tests.contract.live_import.sites import PASSWORD
 from tests.waiting import wait_until
 
@@ -17,7 +17,15 @@ def node_count():
     return 1
 
 
-def shop_on(site, node, logs):  # noqa: F811
+@pytest.fixture
+def node(site, make_cluster):
+    """The broker. The site comes first, because each version has a network of its own."""
+    cluster = make_cluster(1)
+    cluster.start()
+    return cluster
+
+
+def shop_on(site, node, logs):
     site.create("CREATE TABLE notes (id serial PRIMARY KEY, text text)")
     shop = Shop("shop", node, f"postgresql://customer@/{site.name}?host={site.source.host}", logs)
     shop.environment["PGPASSWORD"] = PASSWORD
@@ -31,7 +39,7 @@ def is_delayed(site):
         return sql.execute(query, [RUNNING_TASKS_KEY]).rowcount
 
 
-def test_a_switch_makes_no_dead_letters(site, node, tmp_path):  # noqa: F811
+def test_a_switch_makes_no_dead_letters(site, node, tmp_path):
     """Two tasks are running, two are prefetched, and one is sent later. None has a ticket."""
     shop = shop_on(site, node, tmp_path)
     site.import_live()
@@ -59,7 +67,7 @@ def test_a_switch_makes_no_dead_letters(site, node, tmp_path):  # noqa: F811
     site.move("abandon")
 
 
-def test_a_switch_is_refused_if_the_hold_on_the_tasks_has_ended_before_its_pause(site, node, tmp_path):  # noqa: F811
+def test_a_switch_is_refused_if_the_hold_on_the_tasks_has_ended_before_its_pause(site, node, tmp_path):
     """An open writer delays the pause, and the server ends the idle session of the hold meanwhile."""
     site.name += "_lapsed"
     shop_on(site, node, tmp_path)
