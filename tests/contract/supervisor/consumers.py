@@ -53,7 +53,7 @@ class Receiver:
 class Subscriber:
     """Its primary key would stop it at a repeated row."""
 
-    def __init__(self, rig, url, slot):
+    def __init__(self, rig, url, slot, *options):
         folder = rig.directory / f"subscriber-{slot}"
         folder.mkdir()
         rig.programs.give(folder)
@@ -64,7 +64,7 @@ class Subscriber:
         self._server.wait_until_ready(WAIT_S)
         self._sql = psycopg.connect(host=host_of(100), user="postgres", autocommit=True)
         self._sql.execute(TABLES)
-        options = "copy_data = false"
+        options = ", ".join(["copy_data = false", *options])
         url += f"&sslcert={folder}/none"  # its user may not look into the home directory of this process
         self._sql.execute(f"CREATE SUBSCRIPTION {slot} CONNECTION '{url}' PUBLICATION numbers WITH ({options})")
 
@@ -78,10 +78,11 @@ class Subscriber:
 
 
 @contextlib.contextmanager
-def lasting_consumers(rig, url, name):
-    """Yield one of each kind, with default options."""
+def lasting_consumers(rig, url, name, *, is_past_port=False):
+    """Yield one of each kind. Only a port gives a slot with default options its copies."""
+    of_receiver, of_subscriber = (["--enable-failover"], ["failover = true"]) if is_past_port else ([], [])
     with (
-        contextlib.closing(Receiver(rig, url, f"{name}_file")) as receiver,
-        contextlib.closing(Subscriber(rig, url, f"{name}_server")) as subscriber,
+        contextlib.closing(Receiver(rig, url, f"{name}_file", *of_receiver)) as receiver,
+        contextlib.closing(Subscriber(rig, url, f"{name}_server", *of_subscriber)) as subscriber,
     ):
         yield receiver, subscriber

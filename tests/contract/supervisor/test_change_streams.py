@@ -143,7 +143,10 @@ def test_consumers_miss_nothing_and_see_no_phantom_through_repeated_failovers(ri
 def test_past_the_port_the_same_crash_gives_phantoms(rig):
     hosts = ",".join(f"{machine.host.address}:7280" for machine in rig.machines.values())
     past_port = f"postgresql://postgres:{rig.superuser_password}@{hosts}/app?target_session_attrs=primary"
-    with lasting_consumers(rig, past_port, "bare") as consumers, checked_load(rig, is_heavy=False) as load:
+    with (
+        lasting_consumers(rig, past_port, "bare", is_past_port=True) as consumers,
+        checked_load(rig, is_heavy=False) as load,
+    ):
         wait_until_safe(rig)
         writer = crash_with_phantoms(rig)
         for missed, phantoms in differences(rig, load, consumers):
@@ -224,7 +227,8 @@ def test_a_dead_standby_stops_keeping_rows_of_the_catalog_and_gets_a_new_copy_at
         with primary.superuser() as sql:
             wait_until(lambda: sql.execute(horizon).fetchone()[0], "a horizon")
             standby.kill()
-            sql.execute("CREATE TABLE brief (n int); DROP TABLE brief")
+            sql.execute("CREATE TABLE brief (n int)")
+            sql.execute("DROP TABLE brief")  # rows that their own transaction has deleted would conflict with no slot
             wait_until(lambda: not sql.execute(horizon).fetchone()[0], "no horizon", 3 * WAIT_S)
             wait_until_no_slot_keeps_dead_rows(sql)
             sql.execute("VACUUM pg_attribute, pg_class")
