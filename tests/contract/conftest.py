@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
@@ -70,6 +71,9 @@ class RealNode:
             with urllib.request.urlopen(f"http://{self.http}/status", timeout=2) as answer:
                 found: dict[str, Any] = json.load(answer)["node"]
                 return found
+        except urllib.error.HTTPError as refusal:
+            refusal.close()
+            return None
         except OSError, ValueError:
             return None
 
