@@ -103,6 +103,7 @@ class Scenes:
         return {"order of two producers": [label for label, _ in self._starts("turns")]}
 
     def reminder(self, is_retry, delay_s):
+        self._starts("the set-up")  # a producer's first task is slow, and the bulk must be sent before the due time
         due_at = self._ask("remind_before_bulk", is_retry=is_retry, delay_s=delay_s, count=80)
         wait_until(lambda: "reminder" in dict(self._runs[0]._notes("reminder")))
         starts = self._starts("reminder")
