@@ -779,6 +779,17 @@ def test_a_database_that_cannot_be_examined_is_named_and_its_own_collation_is_st
     assert re.search("cannot be checked.*shop.*lock timeout", note)
 
 
+def test_a_database_that_accepts_no_connection_is_closed_for_its_collation_before_it_accepts_one(member):
+    """Otherwise it would take writes from its ALLOW_CONNECTIONS true until the next pass."""
+    for name in ("attic", "cellar"):
+        member.rows(f"CREATE DATABASE {name} {icu_order()} STRATEGY FILE_COPY ALLOW_CONNECTIONS false")
+    member.rows("UPDATE pg_database SET datcollversion = '1.0' WHERE datname = 'attic'")
+
+    found = Inventory(member.instance.login, str(member.programs.directory)).take(Needs(0))
+
+    assert ([*found.closed], found.lacks) == (["attic"], ())
+
+
 def test_the_database_of_the_own_sessions_is_opened_again_also_after_a_crash(member):
     def close_database():
         with Session(dataclasses.replace(member.instance.login, database="template1"), WAIT_S) as session:

@@ -36,6 +36,10 @@ _THREAD_COUNT_MAX: Final = 16
 
 _SPARE_CONNECTIONS: Final = "SELECT current_setting('max_connections')::int / 5"
 _DATABASES: Final = "SELECT oid, datname, datallowconn AND datconnlimit <> -2 FROM pg_database ORDER BY 2"
+# Such a database is closed in advance, since its clients can come before the next pass. Nothing is lacking until then.
+_OUTDATED_WITHOUT_LOGINS: Final = (
+    f"SELECT datname FROM pg_database WHERE CASE WHEN NOT datallowconn THEN {HAS_OUTDATED_DEFAULT} END"
+)
 _FROM_OUTSIDE: Final = f"SELECT {HAS_OUTDATED_DEFAULT} FROM pg_database WHERE datconnlimit <> -2 AND oid = "
 _MACHINE: Final = """SELECT pg_is_in_recovery(), (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'),
 current_setting('dynamic_library_path'), current_setting('server_version')"""
@@ -125,12 +129,16 @@ class Inventory:
             available = {name for (name,) in session.rows("SELECT name FROM pg_available_extensions")}
             bypasses = [f"{owner} has {setting}" for owner, setting in session.rows(_WEAK_COMMITS)]
             of_logins = [name for (name,) in session.rows(LIBRARIES_OF_LOGINS)]
+            closed = {
+                name: _CLOSED_FOR_VERSION.format(database=name, collation="default")
+                for (name,) in session.rows(_OUTDATED_WITHOUT_LOGINS)
+            }
             databases = session.rows(_DATABASES)
             # Clients wait for a requested pass, so it can have their connections and cores. Others take one of each.
             spare_count = 1 if needs.is_current else int(session.rows(_SPARE_CONNECTIONS)[0][0])
         missing = [name for name in of_logins if not _has_library(name, library_folder, library_path)]
         lacks = [f"the library {name} of session_preload_libraries" for name in missing]
-        unlogged, unexamined, closed, libraries = [], [], {}, {_LIBRARY_OF_THE_RECEIVER}
+        unlogged, unexamined, libraries = [], [], {_LIBRARY_OF_THE_RECEIVER}
         uses = self._uses_by_oid(databases, max(1, min(spare_count, os.cpu_count() or 1, _THREAD_COUNT_MAX)))
         for oid, database, _is_open in databases:
             if not _is_complete(uses[oid]) and database in needs.findings.closed:
