@@ -86,6 +86,17 @@ class Rig:
         self.postgres.start("--fsync=off", "--wal_keep_size=200", *options)  # only processes are killed
         wait_until(self.postgres.is_ready)
         self._sessions = {}
+        if (self.postgres.host / ".s.PGSQL.6432").exists():
+            wait_until(self._is_pool_ready)
+
+    def _is_pool_ready(self):
+        """After a login to the server has failed, PgBouncer refuses its clients until one succeeds."""
+        try:
+            with psycopg.connect(self.address("shop"), port=6432, autocommit=True) as sql:
+                sql.execute("SELECT 1")
+        except psycopg.OperationalError:
+            return False
+        return True
 
     def start_cluster(self):
         self.cluster.start()
