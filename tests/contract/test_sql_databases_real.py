@@ -11,7 +11,8 @@ import quorate.sync
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 FORKS = """
-import os, sqlite3, sys, quorate.sql
+import os, sqlite3, sys, warnings, quorate.sql
+warnings.filterwarnings("ignore", "This process .* is multi-threaded")
 idle, busy = quorate.sql.open(sys.argv[1]), quorate.sql.open(sys.argv[1])
 busy.executescript("CREATE TABLE t (n); BEGIN; INSERT INTO t VALUES ('parent')")
 idle.execute("PRAGMA busy_timeout = 100000")
