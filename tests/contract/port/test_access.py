@@ -2,6 +2,7 @@
 
 import contextlib
 import random
+import resource
 import shutil
 import socket
 import subprocess
@@ -20,7 +21,7 @@ from quorate.sim.postgres.backend import message
 from quorate.sql.port.messages import SessionEnd
 from quorate.sql.port.sessions import check_plain_text
 from tests.contract.conftest import ADMIN_PASSWORD
-from tests.contract.port.nodes import connect, start_with_ports, state_of, url_of
+from tests.contract.port.nodes import children_of, connect, start_with_ports, state_of, url_of
 from tests.contract.port.wire import SYNC, bind, comparable, exchange, parse
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -163,6 +164,24 @@ def test_strangers_and_their_garbage_do_not_keep_users_out(node, url):
                 assert b"XX000" not in answer.read()
         assert b"53300" in idle[0].recv(200)
         assert state_of(stack.enter_context(connect(url)), "SELECT 1") is None
+
+
+def test_the_stacks_of_ended_sessions_leave_room_for_new_ones(make_cluster):
+    """Together they are larger than the limit of memory, which falls when their threads end."""
+    extra = f"[limits]\npostgresql_process_count_max = 1\npostgresql_memory_bytes_max = {256 << 20}"
+    cluster = start_with_ports(make_cluster(1, extra=extra))
+    node = cluster.nodes[1]
+    with contextlib.ExitStack() as stack:
+        for _ in range(40):
+            stack.enter_context(socket.create_connection((node.postgresql.host, node.postgresql.port), 20))
+        connect(url_of(node)).close()
+        [pid] = children_of(node)
+
+    cluster.wait(lambda: resource.prlimit(pid, resource.RLIMIT_DATA)[0] < 512 << 20, "a lower limit")
+
+    with connect(url_of(node), connect_timeout=20) as connection:
+        assert state_of(connection, "SELECT 1") is None
+    assert children_of(node) == [pid]
 
 
 def test_a_statement_cannot_take_the_memory_or_the_disk_of_the_node(make_cluster, tmp_path):

@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -17,7 +18,7 @@ from quorate.base.runtime import Certificates
 from quorate.base.system.operating_system import LOSES_SOCKETS_IN_TRANSIT
 from quorate.kernel.errors import ConfigError
 from quorate.sql.port.node_link import LoginClients, NodeLink
-from quorate.sql.port.resources import adjust_limits, prepare_process
+from quorate.sql.port.resources import adjust_limits, prepare_process, start_thread
 from quorate.sql.port.sessions import PortSession, PortShared
 
 _STRANGER_COUNT_MAX: Final = 256
@@ -54,7 +55,7 @@ class _PortProcess:
                 strangers[0].end("53300", "too many connections have not logged in")
             adjust_limits(self._shared.settings)
             self._sessions[number] = PortSession(self._shared, number, socket.socket(fileno=descriptors[0]))
-            threading.Thread(target=self._serve, args=(number,), daemon=True).start()
+            start_thread(partial(self._serve, number))
 
     def _serve(self, number: int) -> None:
         self._sessions[number].serve()

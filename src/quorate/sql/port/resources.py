@@ -5,7 +5,7 @@ import shutil
 import sys
 import tempfile
 import threading
-import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -14,10 +14,9 @@ from quorate.base.system.operating_system import die_first_without_memory, limit
 
 _STACK_BYTES: Final = 16 << 20
 _SPARE_THREAD_COUNT: Final = 4
-# The stack of a thread outlasts it for a moment, so the limit follows the highest count of the last seconds.
-_LINGER_S: Final = 5
-_counts_by_second: Final[dict[int, int]] = {}
-_counts_lock: Final = threading.Lock()
+# A thread that has ended keeps its stack until it is joined, or until the garbage collector finds it.
+_unjoined: Final[set[threading.Thread]] = set()
+_lock: Final = threading.Lock()
 
 
 def prepare_process() -> None:
@@ -27,13 +26,24 @@ def prepare_process() -> None:
     die_first_without_memory()
 
 
-def _recent_thread_count() -> int:
-    second = int(time.monotonic())
-    with _counts_lock:
-        _counts_by_second[second] = max(threading.active_count(), _counts_by_second.get(second, 0))
-        for earlier in [one for one in _counts_by_second if one < second - _LINGER_S]:
-            del _counts_by_second[earlier]
-        return max(_counts_by_second.values())
+def start_thread(work: Callable[[], None]) -> None:
+    """Start a thread whose stack the limit allows for, until `adjust_limits` has freed it.
+
+    The start never returns if the new thread gets no memory. `adjust_limits` then waits too, so the process falls
+    silent, and the node replaces it.
+    """
+    thread = threading.Thread(target=work, daemon=True)
+    with _lock:
+        thread.start()
+        _unjoined.add(thread)
+
+
+def _free_stacks() -> int:
+    """Return the number of those that remain."""
+    for thread in [one for one in _unjoined if not one.is_alive()]:
+        thread.join()
+        _unjoined.remove(thread)
+    return len(_unjoined.union(threading.enumerate()))
 
 
 def adjust_limits(settings: PortSettings) -> None:
@@ -42,8 +52,8 @@ def adjust_limits(settings: PortSettings) -> None:
     Stacks count as data, although they are hardly used. A temporary file may have half of the spare space, so the
     limit falls as files grow, and any number of them leaves the node's reserve.
     """
-    stacks_bytes = (_recent_thread_count() + _SPARE_THREAD_COUNT) * _STACK_BYTES
-    limit_memory(settings.memory_bytes_max + stacks_bytes)
+    with _lock:
+        limit_memory(settings.memory_bytes_max + (_free_stacks() + _SPARE_THREAD_COUNT) * _STACK_BYTES)
     with suppress(OSError):  # without such a directory, there are no files
         spare_bytes = shutil.disk_usage(tempfile.gettempdir()).free - settings.free_bytes_min
         _, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
