@@ -123,7 +123,7 @@ async def anyio_lock(world, **changes):
 
 @simulate(order="mixed")
 async def anyio_lock_changed(world):
-    await anyio_lock.__wrapped__(world, client_count=3, call_count=4)
+    await anyio_lock.__wrapped__(world, client_count=3, call_count=40)
 
 
 @simulate
