@@ -112,8 +112,8 @@ class Machine:
         return [process for process in found if re.search(title, title_of(process))]
 
     def server(self):
-        """Return the processes of PostgreSQL, with the postmaster first."""
-        return family(self.processes(r"bin/postgres -D")[0])
+        """Return the processes of the member's PostgreSQL, with the postmaster first. A restore test runs another."""
+        return family(self.processes(re.escape(f"bin/postgres -D {self.disk}/data/postgresql/data "))[0])
 
     def kill(self):
         if self.is_running:
