@@ -1,5 +1,6 @@
 """The checks of a restore test call a backup damaged only if they have found damage."""
 
+import signal
 import tempfile
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +12,7 @@ from quorate.node.backups.allowance import Allowance
 from quorate.node.backups.postgresql.folders import admit_server
 from quorate.node.backups.postgresql.recovery import Recovery
 from quorate.postgresql.programs import Programs
+from quorate.postgresql.server import remove_shared_memory
 from quorate.postgresql.session import OWN_ROLE, Session
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -18,6 +20,8 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 FUNCTION = """CREATE OR REPLACE FUNCTION public.rank_of(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql
 AS $$BEGIN {}; END$$"""
 FAULTS = """CREATE FUNCTION public.die() RETURNS void LANGUAGE sql AS $$COPY (SELECT) TO PROGRAM 'kill -9 $PPID'$$;
+CREATE FUNCTION public.kill_postmaster() RETURNS void LANGUAGE sql
+AS $$COPY (SELECT) TO PROGRAM 'kill -9 $(head -n 1 postmaster.pid)'$$;
 CREATE FUNCTION public.load() RETURNS void LANGUAGE sql AS $$LOAD 'postgis-99'$$"""
 
 
@@ -36,6 +40,7 @@ def recovery():
         home.write(home.path / "pg_ident.conf", "")
         recovery._change_passwords()
         yield recovery
+        remove_shared_memory(home.data)
 
 
 @pytest.mark.parametrize(
@@ -43,6 +48,7 @@ def recovery():
     [
         ("RETURN -n", Corrupt, "lacks matching index tuple"),
         ("PERFORM public.die()", UsageError, "was killed"),
+        ("PERFORM public.kill_postmaster(); RETURN n", UsageError, "was killed"),
         ("PERFORM public.load()", UsageError, "cannot finish on this machine.*postgis-99"),
     ],
 )
@@ -54,6 +60,11 @@ def test_a_fault_of_the_machine_is_not_damage(recovery, body, kind, words):
         sql.rows(FUNCTION.format(body))
     with pytest.raises(kind, match=words):
         recovery.check_contents()
+
+
+def test_a_postmaster_that_is_killed_during_its_recovery_is_not_damage(recovery):
+    with pytest.raises(UsageError, match="terminated by signal 9"):
+        recovery._start({}, wait=lambda _pause_s: recovery._server.signal(signal.SIGKILL))
 
 
 def test_a_database_that_accepts_no_connection_is_checked_too(recovery):

@@ -97,6 +97,7 @@ class Server:
         self._scratch = scratch
         self._process: _Process | None = None
         self._guard: _Process | None = None
+        self._was_killed = False
 
     @property
     def pid(self) -> int | None:
@@ -108,6 +109,7 @@ class Server:
     def start(self, *options: str | Path) -> None:
         """Start it with some options of `postgres`, without waiting for it."""
         assert self.pid is None, "one server for a data directory"
+        self._was_killed = False
         with self.log.open("ab") as output:
             self._process = subprocess.Popen(
                 [self.programs.path("postgres"), "-D", self.data, *options],
@@ -142,7 +144,9 @@ class Server:
             time.sleep(_POLL_S)
 
     def last_words(self) -> str:
-        """Return the last errors in its log, or else the last lines."""
+        """Return the last errors in its log, or else the last lines. A killed postmaster has logged no cause."""
+        if self._was_killed:
+            return "the postmaster was terminated by signal 9"
         with self.log.open("rb") as file:
             return _last_lines(file)
 
@@ -176,6 +180,7 @@ class Server:
 
     def _forget(self) -> None:
         """End the guard, because another process may get the id of the server."""
+        self._was_killed = self._process is not None and self._process.returncode == -signal.SIGKILL
         if self._guard is not None:
             with self._guard:
                 self._guard.kill()
