@@ -18,7 +18,7 @@ from benchmarks.shop_soak import verdict, waits
 from benchmarks.shop_soak.faults import CYCLE, FAULTS, FINALE, Spared, choose_spared, inject
 from benchmarks.shop_soak.levels import lasting_pids, levels
 from benchmarks.shop_soak.machines import PATIENCE_S, REPOSITORY, is_whole, new_machines, restore, status_of
-from benchmarks.shop_soak.samples import Sample, take_sample
+from benchmarks.shop_soak.samples import Sample, stolen_spans, take_sample
 from benchmarks.shop_soak.site import Site
 from quorate.kernel import SECOND
 from tests.contract.availability.bounds import Bounds
@@ -142,6 +142,8 @@ class _Run:
                 samples.append(take_sample(self._site, self._repository, previous))
                 with (self._directory / "samples.jsonl").open("ab") as file:
                     file.write(msgspec.json.encode(samples[-1]) + b"\n")
+                for line in stolen_spans(samples[-2:]):
+                    self._echo(line)
                 if is_over.wait(max(_SAMPLE_S_MIN, self._length_s / _SAMPLE_COUNT)):
                     return
 

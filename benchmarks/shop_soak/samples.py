@@ -2,7 +2,9 @@
 
 import contextlib
 import os
-from collections.abc import Iterator
+import statistics
+from collections.abc import Iterable, Iterator
+from itertools import pairwise
 from pathlib import Path
 
 import msgspec
@@ -15,6 +17,7 @@ from quorate.lab.load import latencies
 POSTGRESQL = "postgresql"
 # As /proc/net/tcp has them: the port 5432, and the state ESTABLISHED.
 _PORT, _ESTABLISHED = ":1538", "01"
+_STOLEN_SHARE_MIN = 0.1
 
 
 class Usage(msgspec.Struct):
@@ -43,6 +46,8 @@ class Sample(msgspec.Struct):
     cpu_ms_per_order: float | None = None
     # Of each node; not part of `disk_bytes`.
     wal_bytes: dict[str, int] = {}
+    # How long an average core has waited for the host of a virtual machine, since its start.
+    stolen_s: float = 0
 
 
 def take_sample(site: Site, repository: Path, previous: Sample | None) -> Sample:
@@ -58,6 +63,7 @@ def take_sample(site: Site, repository: Path, previous: Sample | None) -> Sample
         processes=dict(_usages(site)),
         disk_bytes={name: stored_bytes(folder) - wal_bytes.get(name, 0) for name, folder in folders.items()},
         wal_bytes=wal_bytes,
+        stolen_s=statistics.fmean(core.steal for core in psutil.cpu_times(percpu=True)),
     )
     if previous is None or previous.order_count == sample.order_count:
         return sample
@@ -68,6 +74,13 @@ def take_sample(site: Site, repository: Path, previous: Sample | None) -> Sample
     sample.longest_ms = recent.max_ns / MILLISECOND
     sample.cpu_ms_per_order = 1000 * cpu_s / (sample.order_count - previous.order_count)
     return sample
+
+
+def stolen_spans(samples: Iterable[Sample]) -> Iterator[str]:
+    """Describe the times in which the machine was not quiet, although nothing else ran on it."""
+    for before, after in pairwise(samples):
+        if (share := (after.stolen_s - before.stolen_s) / (after.at_s - before.at_s)) >= _STOLEN_SHARE_MIN:
+            yield f"the host has taken {share:.0%} of the processors from {before.at_s:.0f} to {after.at_s:.0f} s"
 
 
 def _usages(site: Site) -> Iterator[tuple[int, Usage]]:

@@ -12,7 +12,7 @@ from benchmarks.shop_soak import verdict, waits
 from benchmarks.shop_soak.faults import FAULTS
 from benchmarks.shop_soak.levels import levels
 from benchmarks.shop_soak.run import _Run, soak
-from benchmarks.shop_soak.samples import POSTGRESQL, Sample, Usage
+from benchmarks.shop_soak.samples import POSTGRESQL, Sample, Usage, stolen_spans
 from benchmarks.shop_soak.site import READ_TASK_TIMES, TIME_TASKS
 from benchmarks.shop_soak.verdict import Accounts, Incident
 from benchmarks.shop_soak.waits import Wait
@@ -103,6 +103,11 @@ def test_a_slow_growth_of_each_quantity_is_found():
         "ms of processor time for an order",
         "node-1: MB on disk",
     ]
+
+
+def test_the_times_in_which_the_host_takes_the_processors_are_named():
+    samples = [Sample(at_s, 0, {}, {}, stolen_s=stolen_s) for at_s, stolen_s in [(0, 900), (30, 902), (60, 923)]]
+    assert list(stolen_spans(samples)) == ["the host has taken 70% of the processors from 30 to 60 s"]
 
 
 def request(began_s, ended_s, outcome="info"):
