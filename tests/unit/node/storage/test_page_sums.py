@@ -125,11 +125,17 @@ def test_a_removal_or_a_compaction_does_not_pass_over_a_damaged_key(tmp_path, ch
 def test_a_start_a_miss_and_a_small_checkpoint_read_few_pages(tmp_path, monkeypatch):
     with opened(tmp_path) as base:
         write(base, {b"%06d" % number: bytes(400) for number in range(20_000)})
-    reads, pread = [], os.pread
-    monkeypatch.setattr(os, "pread", lambda *args: reads.append(args[1]) or pread(*args))
+    reads, pread, inodes = [], os.pread, {path.stat().st_ino for path in tmp_path.iterdir()}
+
+    def counted(descriptor, size_bytes, offset):
+        if os.fstat(descriptor).st_ino in inodes:  # other threads of this process may read their own files
+            reads.append(size_bytes)
+        return pread(descriptor, size_bytes, offset)
+
+    monkeypatch.setattr(os, "pread", counted)
     with opened(tmp_path) as base:
         assert base.get(b"010000?") is None
-        assert sum(reads) < 12 * 4096
+        assert 0 < sum(reads) < 12 * 4096
         write(base, {b"010000": bytes(300)})
         assert sum(reads) < 60 * 4096 < base.usage.used_bytes / 30
 
