@@ -128,6 +128,7 @@ def test_each_module_loads_or_names_what_to_install(light_shop):
     program = """
 import importlib, pathlib, warnings, quorate, quorate.sync, pytest
 warnings.filterwarnings("ignore", r"\\s*Eventlet is deprecated")
+warnings.filterwarnings("ignore", module=r"dns\\.")  # Eventlet imports all of dnspython
 root = pathlib.Path(quorate.__file__).parent
 for path in sorted(root.rglob("*.py")):
     parts = [part for part in path.relative_to(root.parent).with_suffix("").parts if part != "__init__"]
