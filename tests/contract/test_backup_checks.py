@@ -20,8 +20,8 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 FUNCTION = """CREATE OR REPLACE FUNCTION public.rank_of(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql
 AS $$BEGIN {}; END$$"""
 FAULTS = """CREATE FUNCTION public.die() RETURNS void LANGUAGE sql AS $$COPY (SELECT) TO PROGRAM 'kill -9 $PPID'$$;
-CREATE FUNCTION public.kill_postmaster() RETURNS void LANGUAGE sql
-AS $$COPY (SELECT) TO PROGRAM 'kill -9 $(head -n 1 postmaster.pid)'$$;
+CREATE FUNCTION public.kill_postmaster(signal int) RETURNS void LANGUAGE plpgsql
+AS $$BEGIN EXECUTE format('COPY (SELECT) TO PROGRAM %L', format('kill -%s $(head -n 1 postmaster.pid)', signal)); END$$;
 CREATE FUNCTION public.load() RETURNS void LANGUAGE sql AS $$LOAD 'postgis-99'$$"""
 
 
@@ -47,8 +47,12 @@ def recovery():
     ("body", "kind", "words"),
     [
         ("RETURN -n", Corrupt, "lacks matching index tuple"),
+        ("COPY (SELECT) TO PROGRAM 'kill -SEGV $PPID'", Corrupt, "pg_amcheck of PostgreSQL reports"),
         ("PERFORM public.die()", UsageError, "was killed"),
-        ("PERFORM public.kill_postmaster(); RETURN n", UsageError, "was killed"),
+        ("PERFORM public.kill_postmaster(9); RETURN n", UsageError, "was killed"),
+        ("PERFORM public.kill_postmaster(15); RETURN n", UsageError, "cannot finish on this machine"),
+        ("PERFORM public.kill_postmaster(2); RETURN n", UsageError, "cannot finish on this machine"),
+        ("PERFORM pg_terminate_backend(pg_backend_pid()); RETURN n", UsageError, "cannot finish on this machine"),
         ("PERFORM public.load()", UsageError, "cannot finish on this machine.*postgis-99"),
     ],
 )

@@ -54,7 +54,8 @@ _CHECK_BYTES_MIN: Final = 64 << 20
 _OF_THE_MACHINE: Final = re.compile(
     "No space left|quota exceeded|Input/output error|Read-only file system|out of memory|Cannot allocate memory|"
     "could not (bind|create|access file|load library)|lock file|pre-existing shared memory|by signal (9|15)\\b|"
-    "shutdown request|could not (extend|write)"  # after a partial write, the server does not name the cause
+    "shutdown request|system is shutting down|due to administrator command|"
+    "could not (extend|write)"  # after a partial write, the server does not name the cause
 )
 _KILLING_SIGNALS: Final = (signal.SIGKILL, signal.SIGTERM)
 _KILLED: Final = re.compile(r"terminated by signal 9\b")
