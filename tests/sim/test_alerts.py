@@ -174,3 +174,20 @@ def test_a_test_fails_if_it_leaves_out_the_heartbeat():
         executor = site.executor(user="admin", password=ADMIN_PASSWORD)
         with pytest.raises(Refused, match="no heartbeat is sent"):
             site.world.run(executor.ask_node(site.address_of(2), [b"QUORATE.TESTALERT"]))
+
+
+def test_a_test_succeeds_although_the_cluster_did_not_commit_at_the_last_look():
+    def forget_leader(info):
+        info.leader = None
+
+    with running() as site:
+        for node in (1, 2, 3):
+            site.node(node).on_info.append(forget_leader)
+        site.wait(11)
+        for node in (1, 2, 3):
+            site.node(node).on_info.remove(forget_leader)
+        site.beats.clear()
+        executor = site.executor(user="admin", password=ADMIN_PASSWORD)
+        answer = site.world.run(executor.ask_node(site.address_of(2), [b"QUORATE.TESTALERT"]))
+        assert b"the heartbeat address has answered" in answer
+        assert 3 in site.beats

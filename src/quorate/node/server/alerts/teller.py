@@ -25,6 +25,8 @@ from quorate.node.server.node import Node
 log = logging.getLogger("quorate.alerts")
 
 _LOOK_S: Final = 5.0
+# A test waits this long for a sign that the cluster commits: for the next measurement of PostgreSQL, and the next look.
+_NEWS_S: Final = 8
 _RETRY_S: Final = 30.0
 # After this time, a node whose call has failed may be the one to call again.
 _FAILED_S: Final = 600.0
@@ -85,14 +87,15 @@ class Teller:
         if node.config.alerts.webhook:
             await self._maybe_send(Message("", [Problem(_TEST.format(node.env.node), effect="nothing is wrong")]))
             lines.append("the webhook has accepted a test message")
-        if node.config.alerts.heartbeat and self._is_alive() and not self._is_copy():
+        lacks_heartbeat = node.config.alerts.heartbeat and not await self._becomes_alive()
+        if node.config.alerts.heartbeat and not lacks_heartbeat and not self._is_copy():
             await self._maybe_call("heartbeat", None)
             lines.append("the heartbeat address has answered")
         if failures := list(self._failure_texts()):
             raise Refused("; ".join(failures))
         if self._is_copy():
             raise Refused("; ".join([*lines, "a restored copy tells no problem, and sends no heartbeat"]))
-        if node.config.alerts.heartbeat and not self._is_alive():
+        if lacks_heartbeat:
             raise Refused("; ".join([*lines, "no heartbeat is sent, because the cluster does not commit"]))
         return "; ".join(lines).encode()
 
@@ -134,6 +137,14 @@ class Teller:
 
     def _is_alive(self) -> bool:
         return any(notice.is_alive for notice in (self._own, *self._board.notices().values()))
+
+    async def _becomes_alive(self) -> bool:
+        """The notices may be from before a start or an election."""
+        for _ in range(_NEWS_S):
+            if self._is_alive():
+                break
+            await asyncio.sleep(1)
+        return self._is_alive()
 
     def _is_copy(self) -> bool:
         return any(notice.is_of_copy for notice in (self._own, *self._board.notices().values()))
