@@ -10,7 +10,9 @@ import time
 
 import psycopg
 import pytest
+from msgspec.structs import replace
 
+from quorate.postgresql.supervisor.home import Home
 from tests.contract.supervisor.rig import new_rig, wait_until
 from tests.releases.trees import ROOT, SIXTH, environment_of, source_tree
 
@@ -96,6 +98,20 @@ def test_machines_that_return_never_serve_the_old_rows(release):
             machine.start()
         rig.serving(among=[first, second])
         assert orders_at(rig.url("app", first, second)) == ["early"]
+
+
+def test_a_survivor_is_restored_although_it_died_before_it_noted_that_its_copy_has_served():
+    """A new copy may acknowledge commits for a moment before that note."""
+    with new_rig(3) as rig:
+        first, second, survivor = rig.machines.values()
+        begin_shop(rig)
+        for machine in (first, second):
+            machine.switch_off()
+        survivor.kill()
+        home = Home(survivor.disk / "data/postgresql", is_read_only=True)
+        home.save_note(replace(home.note(), served_system_id=0, settings=None))
+        restore_survivor(rig)
+        assert orders_at(survivor.url()) == ["early", "new"]
 
 
 def test_machines_that_were_only_cut_off_stop_when_the_network_returns():

@@ -63,7 +63,7 @@ from quorate.node.storage import (
 )
 from quorate.node.storage import inspect as inspect_log
 from quorate.node.store import FirstRelease, KeyValueStore, decisions
-from quorate.postgresql.record import RECORD_KEY, decode_record
+from quorate.postgresql.record import RECORD_KEY, Record, decode_record
 from quorate.protocols.ordering import Configuration, Entry
 
 MAGIC: Final = b"quorate snapshot 1\n"
@@ -141,13 +141,13 @@ class SavedGroup(NamedTuple):
         return any(key == _POSTGRESQL for key, _ in self.section.kept)
 
     @property
-    def discarded_system_ids(self) -> tuple[int, ...]:
-        """The copies of PostgreSQL that its cluster has given up; none if its record cannot be read."""
+    def postgresql_record(self) -> Record | None:
+        """What its cluster knows of the copies of PostgreSQL; None if that cannot be read."""
         for key, stored in self.section.kept:
             with suppress(Corrupt):
                 if key == _POSTGRESQL and isinstance(data := decode_entry(stored).value, bytes):
-                    return decode_record(data).discarded_system_ids
-        return ()
+                    return decode_record(data)
+        return None
 
     @property
     def range_keyspaces(self) -> list[str]:

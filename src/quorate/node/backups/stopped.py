@@ -199,7 +199,7 @@ def back_up_stopped(
 
 def _postgresql_of(stopped: SavedNodes, directories: list[Path], voters: list[int]) -> StoppedCopy | None:
     """Return the copy with the newest rows, and report what it may lack."""
-    if not (copies := find_copies(directories, stopped.groups[0].discarded_system_ids)):
+    if not (copies := find_copies(directories, stopped.groups[0].postgresql_record)):
         if stopped.groups[0].runs_postgresql:
             stopped.report_missing(
                 "no source has a whole copy of PostgreSQL; give the directory of a node, because a packed file lacks it"

@@ -16,7 +16,7 @@ from quorate.node.backups.repository import Backup, Repository, to_date
 from quorate.node.process.maintenance import owned
 from quorate.node.server import exports
 from quorate.postgresql.positions import Position
-from quorate.postgresql.record import is_majority
+from quorate.postgresql.record import Copy, Record, is_majority
 from quorate.postgresql.supervisor.high_water import HighWater
 from quorate.postgresql.supervisor.home import Home
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, read_history, segment_name
@@ -45,14 +45,22 @@ def _home_of(directory: Path) -> Home:
     return Home(directory / "postgresql", is_read_only=True)
 
 
-def find_copies(directories: Sequence[Path], discarded_system_ids: Sequence[int] = ()) -> list[StoppedCopy]:
+def _has_served(copy: Copy, record: Record | None) -> bool:
+    """A new copy may acknowledge commits before its own note says so. If that note is lost, it may hide a defect."""
+    if record is not None and record.has_served and (copy.secret, copy.system_id) == (record.secret, record.system_id):
+        return True
+    return copy.has_served
+
+
+def find_copies(directories: Sequence[Path], record: Record | None = None) -> list[StoppedCopy]:
     """Return the copies that have served, and are neither damaged nor in the middle of a repair."""
+    discarded_system_ids = record.discarded_system_ids if record is not None else ()
     copies, marks = [], [HighWater(_home_of(directory)) for directory in directories]
     for directory in directories:
         with owned(directory) as identity:
             home, node = _home_of(directory), int(str(identity["node"]))
             copy = home.examine()
-            if copy is not None and copy.position is not None and copy.has_served:
+            if copy is not None and copy.position is not None and _has_served(copy, record):
                 system = System(copy.system_id, copy.version)
                 seen = max(mark.sightings(copy.system_id).get(node, copy.position) for mark in marks)
                 has_own_wal = home.has_own_wal(copy.position)
