@@ -5,6 +5,7 @@ import contextlib
 import ssl
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import asyncpg
 import psycopg
@@ -163,6 +164,18 @@ def test_readers_get_no_standby_that_commits_need(make_port, make_standby):
 
     with reader(leading_to(standby, "primary")) as sql:
         assert not value(sql, "SELECT pg_is_in_recovery()")
+
+
+def test_a_reader_waits_if_the_primary_misses_a_standby_before_that_has_told_of_its_crash(make_port, make_standby):
+    primary = make_port(has_read_port=True, reader_offer_s=60, reader_lag_s=0).route(1)
+    standby = make_standby(primary, **PATIENT)
+    with contextlib.closing(reader(leading_to(primary, "another standby"))), ThreadPoolExecutor(1) as threads:
+        primary.send(Spare(0))
+        repeated = threads.submit(reader, leading_to(primary, ""))
+        standby.send(Follow(0))
+        standby.send(Crashed())
+
+        assert "a standby recovers from a crash" in str(repeated.exception(30))
 
 
 def test_no_server_takes_readers_while_a_standby_recovers_from_a_crash_with_readers(make_port, make_standby):

@@ -82,9 +82,10 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     session_tcp: dict[int, TcpSettings] = {}
     # The ports of the standbys that serve readers.
     standby_ports: tuple[str, ...] = ()
-    # Those of them that get new ones, and whether no server does.
+    # Those of them that get new ones, whether no server does, and whether they must wait for that decision.
     chosen_ports: tuple[str, ...] = ()
     refuses_readers: bool = False
+    holds_readers: bool = False
 
 
 def encode_greeting(greeting: Greeting, password: str) -> bytes:

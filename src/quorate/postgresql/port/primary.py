@@ -123,8 +123,14 @@ class Primary:
         return self._confirmed_lsn
 
     def _amend(self, condition: Condition) -> Condition:
-        ports, is_refused = self.choice.chosen(self._context.spare_count, now_s())
-        return replace(condition, standby_ports=self.answers.ports, chosen_ports=ports, refuses_readers=is_refused)
+        chosen = self.choice.chosen(self._context.spare_count, now_s())
+        return replace(
+            condition,
+            standby_ports=self.answers.ports,
+            chosen_ports=chosen.ports,
+            refuses_readers=chosen.is_refused,
+            holds_readers=chosen.is_held,
+        )
 
     async def _run_barriers(self) -> None:
         while True:

@@ -14,7 +14,7 @@ def test_readers_get_only_spare_standbys_and_the_same_one_for_as_long_as_it_can(
     choice = Choice(3.0)
 
     assert after(choice, 0, b=Offer.USABLE, a=Offer.USABLE) == Chosen(("b",))
-    assert after(choice, 1, spare_count=0, a=Offer.USABLE, b=Offer.USABLE) == Chosen()
+    assert after(choice, 1, spare_count=0, a=Offer.USABLE, b=Offer.USABLE) == Chosen(is_held=True)
     assert after(choice, 2, a=Offer.USABLE, b=Offer.USABLE) == Chosen(("b",))
     assert after(choice, 4, a=Offer.USABLE, b=Offer.NONE) == Chosen(("b",))
     assert after(choice, 6, a=Offer.USABLE, b=Offer.NONE) == Chosen(("a",))
@@ -35,6 +35,14 @@ def test_no_server_takes_readers_until_a_crashed_standby_counts_again():
     assert after(choice, 0, spare_count=0, a=Offer.CRASHED, b=Offer.USABLE) == Chosen(is_refused=True)
     assert after(choice, 2, spare_count=0, a=Offer.USABLE, b=Offer.USABLE) == Chosen(is_refused=True)
     assert after(choice, 4, a=Offer.USABLE, b=Offer.USABLE) == Chosen(("b",))
+
+
+def test_readers_go_to_the_primary_only_when_a_missing_standby_has_had_time_to_tell_of_a_crash():
+    choice = Choice(3.0)
+    after(choice, 0, a=Offer.USABLE, b=Offer.USABLE)
+
+    assert after(choice, 2, spare_count=0, a=Offer.NONE, b=Offer.USABLE) == Chosen(is_held=True)
+    assert after(choice, 4, spare_count=0, a=Offer.NONE, b=Offer.USABLE) == Chosen()
 
 
 def test_machines_are_spread_over_the_chosen_standbys():

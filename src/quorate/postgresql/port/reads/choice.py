@@ -17,10 +17,11 @@ from quorate.postgresql.port.greetings import Offer
 
 
 class Chosen(NamedTuple):
-    """Where new readers go. Without ports, that is the primary, unless they are refused."""
+    """Where new readers go. Without ports, that is the primary, unless they are refused or must wait."""
 
     ports: tuple[str, ...] = ()
     is_refused: bool = False
+    is_held: bool = False
 
 
 class Choice:
@@ -28,7 +29,7 @@ class Choice:
 
     def __init__(self, patience_s: float) -> None:
         self._patience_s = patience_s
-        self._crashed_at = -math.inf
+        self._crashed_at = self._spared_at = -math.inf
         # When each port has last taken readers, and last taken or had some. The most senior port is the first.
         self._usable_at: dict[str, float] = {}
         self._used_at: dict[str, float] = {}
@@ -49,6 +50,10 @@ class Choice:
         since = now - self._patience_s
         if self._crashed_at > since:
             return Chosen(is_refused=True)
+        if spare_count:
+            self._spared_at = now
+        elif self._spared_at > since:  # the primary may miss a standby before that can tell of its crash
+            return Chosen(is_held=True)
         places = [port for port, used_at in self._used_at.items() if used_at > since][:spare_count]
         return Chosen(tuple(port for port in places if self._usable_at.get(port, -math.inf) > since))
 

@@ -185,7 +185,9 @@ class ReadRoutes:
     def _destination(self, host: str) -> Standby | Forwarder | Primary | None:
         """Return the server for a client's machine; None if the client must wait."""
         target = self._target
-        if target is None or not target.is_ready() or target.is_draining or target.condition.refuses_readers:
+        if target is None or not target.is_ready() or target.is_draining:
+            return None
+        if target.condition.refuses_readers or target.condition.holds_readers:
             return None
         if ports := target.condition.chosen_ports:
             if (port := port_for(host, ports)) == self._context.setup.address:
