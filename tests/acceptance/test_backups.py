@@ -5,6 +5,7 @@ import contextlib
 import subprocess
 import sys
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -71,8 +72,12 @@ def login(path: Path) -> list[str]:
 
 
 def fetch(url: str) -> bytes:
-    with urllib.request.urlopen(url, timeout=10) as response:
-        return response.read()
+    try:
+        with urllib.request.urlopen(url, timeout=10) as response:
+            return response.read()
+    except urllib.error.HTTPError as refusal:
+        refusal.close()
+        raise
 
 
 def test_a_flush_is_undone_from_s3(tmp_path: Path, start, monkeypatch: pytest.MonkeyPatch) -> None:
