@@ -9,8 +9,8 @@ QUEUES = {"both": "videos,mail,reports", "mailer": "mail"}
 FORMS = ("countdown", "zone", "naive", "text")
 # More than one worker holds of one queue.
 REMINDER_COUNT = 1_100
-# A fast machine sends about 12,000 tickets within PROMPT_S, so fewer would delay no task behind them.
-BULK_COUNT = 24_000
+# A fast machine sends about 30,000 tickets within PROMPT_S, so fewer would delay no task behind them.
+BULK_COUNT = 60_000
 
 
 class Program(NamedTuple):
