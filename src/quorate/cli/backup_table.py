@@ -1,6 +1,8 @@
 """`quorate backup restore-table`: a table of PostgreSQL from before its DROP or TRUNCATE, beside the live one."""
 
 import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -22,7 +24,13 @@ from quorate.kernel.errors import Refused, UsageError
 
 if TYPE_CHECKING:
     from quorate.node.backups import Repository
+    from quorate.node.backups.postgresql.archive import Archive
+    from quorate.postgresql.programs import Programs
     from quorate.postgresql.session import Session
+    from quorate.postgresql.wal_catalogs import RemovalSearch
+
+# The programs of a private copy, and a session of its database.
+type _Past = tuple[Programs, Session]
 
 _BEFORE: Final = f"Take the rows before {TIME}. Default: before its last DROP or TRUNCATE."
 _ARCHIVE_WAIT_S: Final = 90
@@ -43,8 +51,17 @@ def restore_table(
     """Bring a table of PostgreSQL with its partitions back into a new schema, and compare its rows."""
     from quorate.cli.postgresql_access import authority_of, check_name, current_info, superuser_session
     from quorate.cli.postgresql_live_import import ask_infos, least_free_bytes, require_room
+    from quorate.node.backups.postgresql.removals import search_for
     from quorate.node.backups.postgresql.table_copy import TableCopy
     from quorate.postgresql.session import Session
+
+    @contextmanager
+    def open_before(time_us: int) -> Iterator[_Past]:
+        with (
+            past_copy(location, backup_key, time_us, database, postgresql_programs, base) as (copy, _state),
+            Session(replace(copy.login, database=database), None) as session,
+        ):
+            yield copy.programs, session
 
     check_name("--into", into)
     before_us, info = parse_time(before), current_info(access)
@@ -53,16 +70,19 @@ def restore_table(
         if into == schema or live.value(f"SELECT 1 FROM pg_namespace WHERE nspname = '{into}'"):
             raise UsageError(f"--into must name a new schema, but {into} is in use; give another name")
         if before_us is None:
-            before_us = _last_removal_us(open_timeline(location, backup_key).repository, live, schema, name)
+            search = search_for(live, schema, name)
+            archive = _current_archive(open_timeline(location, backup_key).repository, live)
+            opened = _before_last_removal(archive, search, schema, name, open_before)
+        else:
+            opened = open_before(before_us)
     with (
-        past_copy(location, backup_key, before_us, database, postgresql_programs, base) as (copy, _state),
-        Session(replace(copy.login, database=database), None) as past,
+        opened as (programs, past),
         superuser_session(access, info := current_info(access), database) as probe,
         Session(probe.login, None) as live,
     ):
         names = {"schema": schema, "name": name, "new_schema": into}
         for line in TableCopy(
-            programs=copy.programs,
+            programs=programs,
             past=past,
             live=live,
             authority=authority_of(access, info),
@@ -86,13 +106,36 @@ def _parts_of(live: "Session", table: str) -> tuple[str, str]:
     return parts[0] if len(parts) == 2 else "public", parts[-1]
 
 
-def _last_removal_us(repository: "Repository", live: "Session", schema: str, name: str) -> int:
-    from quorate.node.backups.postgresql.archive import Archive
+@contextmanager
+def _before_last_removal(
+    archive: "Archive",
+    search: "RemovalSearch",
+    schema: str,
+    name: str,
+    open_before: Callable[[int], AbstractContextManager[_Past]],
+) -> Iterator[_Past]:
+    """If a copy refutes the search, the next one begins with the files of that copy, and so finds an earlier commit."""
     from quorate.node.backups.postgresql.removals import find_removal, search_for
+    from quorate.node.backups.repository import to_date
+
+    while True:
+        removal = find_removal(archive, search)
+        date = to_date(removal.time_us)
+        with open_before(removal.time_us) as (programs, past):
+            search = search_for(past, schema, name)
+            if not removal.is_refuted_by(search.leaves):
+                echo(f"the last {removal.statement} of {schema}.{name} has committed at {date}")
+                yield programs, past
+                return
+        echo(f"the commit at {date} has not emptied the table, so the search goes on", err=True)
+
+
+def _current_archive(repository: "Repository", live: "Session") -> "Archive":
+    """Wait until it has all commits up to now."""
+    from quorate.node.backups.postgresql.archive import Archive
     from quorate.node.backups.repository import to_date
     from quorate.postgresql.positions import parse_lsn
 
-    search = search_for(live, schema, name)
     # The commit makes even an idle cluster archive its WAL.
     [(_id, lsn, system_id)] = live.rows(
         "SELECT txid_current(), pg_current_wal_lsn(), (pg_control_system()).system_identifier"
@@ -102,9 +145,7 @@ def _last_removal_us(repository: "Repository", live: "Session", schema: str, nam
         if last.system.id != int(system_id):
             raise UsageError("the newest backup in this repository has another PostgreSQL; check it, or give --before")
         if last.lsn >= parse_lsn(lsn):
-            removal = find_removal(archive, search)
-            echo(f"the last {removal.statement} of {schema}.{name} has committed at {to_date(removal.time_us)}")
-            return removal.time_us
+            return archive
         if not waited_s:
             echo("waiting until the newest WAL is archived", err=True)
         time.sleep(1)

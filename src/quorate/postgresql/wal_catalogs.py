@@ -8,6 +8,9 @@ hash of its name and schema. A row of pg_namespace does the same. So:
     a TRUNCATE   creates a file that the table still has. VACUUM FULL and ALTER TABLE do that too, but with a transient
                  table `pg_temp_OID`. The search then goes on with the files that they have removed
 
+The WAL does not say which of those was the table's. So a commit that has only built an index can look like a TRUNCATE,
+until `Removal.is_refuted_by` has the files that the table had before it.
+
 Source: xact.h, sinval.h, storage_xlog.h, catcache.c and cluster.c of PostgreSQL 15 to 18.
 """
 
@@ -46,11 +49,16 @@ class Leaf(NamedTuple):
 
 
 class Removal(NamedTuple):
-    """A commit that has removed the rows of the table."""
+    """A commit that seems to have removed the rows of the table."""
 
     # "DROP" or "TRUNCATE".
     statement: str
     time_us: int
+    files: list[int]
+
+    def is_refuted_by(self, earlier: list[Leaf]) -> bool:
+        """Return whether a supposed TRUNCATE has kept the files of the leaves that the table had just before it."""
+        return self.statement == "TRUNCATE" and bool(earlier) and not any(leaf.file in self.files for leaf in earlier)
 
 
 class _Commit(NamedTuple):
@@ -128,7 +136,7 @@ class RemovalSearch:
         self.schema_oid_hashes |= {oid for oid, name in pairs if name == self.schema_hash & _MASK}
         removed, names = set(map(oid_hash, commit.relations)), self._names()
         if any(oid in removed and name in names for oid, name in pairs):
-            return Removal("DROP", commit.time_us)
+            return Removal("DROP", commit.time_us, commit.files)
         if commit.files and not {oid_hash(leaf.oid) for leaf in self.leaves}.isdisjoint(oid for oid, _name in pairs):
             self._changes |= dict.fromkeys(commit.transactions, commit)
         return None
@@ -151,7 +159,7 @@ class RemovalSearch:
             return None
         if all(len(caches[names[oid_hash(leaf.oid)]]) > 1 for leaf in owners):
             return None
-        return Removal("TRUNCATE", commit.time_us)
+        return Removal("TRUNCATE", commit.time_us, commit.files)
 
     def _commit_in(self, record: WalRecord) -> _Commit | None:
         """Return None unless it is a commit that has changed the catalogs of the database."""

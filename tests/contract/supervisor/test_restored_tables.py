@@ -103,6 +103,30 @@ def test_a_dropped_table_returns_with_its_partitions_and_ties_no_other_table(ori
     assert "PostgreSQL is not searched" in original.backup("search", "Events", status=1)
 
 
+@pytest.mark.parametrize(
+    ("table", "indexing"),
+    [
+        ("reindexed", "REINDEX TABLE {t}"),
+        ("migrated", "ALTER TABLE {t} DROP CONSTRAINT {t}_pkey, ADD n integer, ADD UNIQUE (id)"),
+    ],
+)
+def test_an_index_that_was_built_between_a_truncate_and_a_rewrite_does_not_count(original, table, indexing):
+    with original.site.sql() as sql:
+        for statement in (
+            PLAIN,
+            "INSERT INTO {t} VALUES (2), (3)",
+            "TRUNCATE {t}",
+            "INSERT INTO {t} VALUES (4)",
+            indexing,
+            "ALTER TABLE {t} ALTER id TYPE bigint",
+        ):
+            sql.execute(statement.format(t=table))
+
+        original.backup("restore-table", "--database", "app", "--table", table, "--into", f"of_{table}")
+
+        assert sql.execute(f"SELECT id FROM of_{table}.{table} ORDER BY id").fetchall() == [(1,), (2,), (3,)]
+
+
 def test_rows_that_come_back_differently_fail_the_command(original):
     """A generated column is computed again, with the present version of its function."""
     function = "CREATE OR REPLACE FUNCTION taxed(net int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT net * {}'"
